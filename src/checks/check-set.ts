@@ -197,6 +197,8 @@ export abstract class CheckSet<Entry extends CheckEntry> {
       this.publish(entry)
       return
     }
+    // `status` shows why an `https://` app fails, and that changes when the app restarts with another certificate.
+    if (status !== 'passing' && this.#options.onDemand?.(entry.check)?.connect) return this.publish(entry)
     // A check starts as critical, so its first failure changes only the output, not the status. Publish that output at once.
     const isFirstReason = status !== 'passing' && !entry.wasExplained && lacksReason(before.output) && !lacksReason(output)
     if (!isFirstReason) return this.defer(entry)

@@ -6,6 +6,7 @@
 import { dialFromSource } from '../lib/dial/app.ts'
 import { coversAddress, recentListeners } from '../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../lib/dial/loopback.ts'
+import { lateFault } from '../lib/dial/tls-fault.ts'
 import { isOwnAddress } from '../lib/net/own-addresses.ts'
 import { appTlsOf, registeredUrl } from '../mesh/catalog/managed-service.ts'
 import type { ProxyConfig } from '../mesh/catalog/service.ts'
@@ -44,13 +45,17 @@ export class OnDemandProbe {
 }
 
 const connectMs = 5000
+const alertMs = 1000
 
 /** Probes an `https://` app with a handshake, because calls also fail if its certificate cannot be verified. */
 export async function probeTlsApp(proxy: ProxyConfig): Promise<Outcome> {
   const app = { address: proxy.localServiceAddress ?? ipv4Loopback, port: 0, sourceAddress: sourceAddressOf(proxy), tls: appTlsOf(proxy) }
   const dialed = await dialFromSource(app, connectMs)
   const subject = `TLS connect ${registeredUrl(proxy)?.url}`
-  if (!dialed.ok) return failure(`${subject}: ${dialed.cause ?? dialed.reason}`, { code: dialed.cause })
-  dialed.stream.destroySoon()
-  return { status: 'passing', output: `${subject}: Success` }
+  if (!dialed.ok) return failure(`${subject}: ${dialed.tlsFault ?? dialed.cause ?? dialed.reason}`, { code: dialed.cause })
+  const timer = setTimeout(() => dialed.stream.destroy(), alertMs)
+  const fault = await lateFault(dialed.stream.end().resume())
+  clearTimeout(timer)
+  dialed.stream.destroy()
+  return fault ? { status: 'critical', output: `${subject}: ${fault}` } : { status: 'passing', output: `${subject}: Success` }
 }

@@ -15,8 +15,10 @@ export const maxCaBytes = 64 * 1024
 export const AppRequest = ShareRequest.omit({ services: true, resume: true }).extend({
   name,
   url: z.string().default('').meta({ wire: 'URL' }),
-  /** The CAs of an `https://` app, in PEM. If omitted, an app keeps them while its host name stays. The empty string selects the host's CAs. */
+  /** The CAs or pinned certificates of an `https://` app, in PEM. If omitted, they stay while its host stays. Empty selects the host's CAs. */
   ca: z.string().max(maxCaBytes).optional().meta({ wire: 'CA' }),
+  /** The name that an `https://` app's certificate must list. It is kept like `ca`. Empty selects the host of the URL. */
+  serverName: z.string().max(253).optional(),
   sourceAddress: z.string().optional(),
   /** Shares the app even if nothing listens at its address yet. */
   mayBeDown: z.boolean().optional(),

@@ -23,6 +23,7 @@ const declarable = [
   'traffic-reports',
   'revoked-certificates',
   'managed-apps',
+  'pinned-apps',
   'queries',
   'cached-plan',
 ] as const

@@ -3,7 +3,7 @@ import { hash } from 'node:crypto'
 import { coversAddress } from '../../lib/dial/listeners.ts'
 import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
-import { type App, portLine, registeredCa, shownAppUrl } from '../../mesh/catalog/managed-service.ts'
+import { type App, portLine, registeredTrust, shownAppUrl } from '../../mesh/catalog/managed-service.ts'
 import type { ProxyConfig } from '../../mesh/catalog/service.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { hostSource, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
@@ -11,10 +11,11 @@ import { addressesOf } from './local-port.ts'
 import type { ManagedServices } from './managed-services.ts'
 
 export function appLines(name: string, proxy: ProxyConfig, protocol: string): string[] {
-  const [ca, source] = [registeredCa(proxy), sourceAddressOf(proxy)]
+  const [{ ca, serverName }, source] = [registeredTrust(proxy), sourceAddressOf(proxy)]
   const lines = [
     shownAppUrl(proxy, protocol),
-    ca && `verified by its own CA (digest ${hash('sha256', ca).slice(0, 12)})`,
+    ca && `verified by its own CA or pin (digest ${hash('sha256', ca).slice(0, 12)})`,
+    serverName && `verified as ${serverName}`,
     source && source !== hostSource && `dialled from ${source}`,
   ]
   return lines.filter(Boolean).map(line => `app ${name}: ${line}`)

@@ -3,11 +3,12 @@
  * an app that is recognized as something else is refused, because a slow or unusual one may still work.
  */
 import type { Socket } from 'node:net'
-import { connect as connectTls } from 'node:tls'
+import { connect as connectTls, type TLSSocket } from 'node:tls'
 import { type AppTarget, dialApp, dialFromSource } from '../../lib/dial/app.ts'
 import { type DialFailure, dialUnshared, settle } from '../../lib/dial/connect.ts'
 import { listeningAddresses, noteOnRefusal } from '../../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
+import { appTlsAdvice, lateFault, tlsFaults } from '../../lib/dial/tls-fault.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import { isOwnAddress } from '../../lib/net/own-addresses.ts'
@@ -46,17 +47,35 @@ type DialectName = keyof typeof dialects
 const refusal = (text: string, advice: string, reason?: 'tcp') =>
   new MeshError('bad-request', `${text}, so nothing was changed. ${advice}`, reason && { reason })
 
-/** Returns warnings, or throws. `host` is the Host that the sidecar will send, if it sets one. */
-export async function probeApp(app: AppTarget, url: AppUrl, host: string | undefined): Promise<string[]> {
+function tlsRefusal(fault: string, { address, tls }: AppTarget, { url }: AppUrl): MeshError {
+  return refusal(`A sidecar cannot call ${url}`, `${fault} ${appTlsAdvice(fault, address, tls!)}`)
+}
+
+export interface Probed {
+  warnings: string[]
+  /** True if the app's certificate passes only because it is pinned. */
+  needsPin?: boolean
+}
+
+/** Throws if the app is refused. `host` is the Host that the sidecar will send, if it sets one. */
+export async function probeApp(app: AppTarget, url: AppUrl, host: string | undefined): Promise<Probed> {
   const dialed = await dial(app)
   if (!dialed.ok) throw await explainFailure(dialed, app, url)
+  const needsPin = (dialed.stream as Partial<TLSSocket>).authorized === false
+  return { needsPin, warnings: await probeProtocol(dialed.stream, app, url, host) }
+}
+
+async function probeProtocol(socket: Socket, app: AppTarget, url: AppUrl, host: string | undefined): Promise<string[]> {
   if (url.scheme === 'tcp') {
-    dialed.stream.destroy()
+    socket.destroy()
     return []
   }
   const expected = (url.scheme === 'https' ? 'http' : url.scheme === 'grpc' ? 'h2c' : url.scheme) as DialectName
   const at = hostPort(url.host, url.port)
-  const reply = await exchange(dialed.stream, expected, host ?? at)
+  const alert = app.tls && lateFault(socket)
+  const reply = await exchange(socket, expected, host ?? at)
+  const fault = reply === undefined ? await alert : app.tls && nginxFault(reply)
+  if (fault) throw tlsRefusal(fault, app, url)
   const first = dialectOf(reply)
   // nginx and Go answer plaintext on a TLS port with status 400.
   const mayBeTls = !app.tls && url.protocol !== 'tcp' && (first === undefined || /^HTTP\/1\.. 400/.test(reply ?? ''))
@@ -77,6 +96,12 @@ export async function probeApp(app: AppTarget, url: AppUrl, host: string | undef
   return [
     `the partner can choose any site of this ${server}, and its redirects may miss the partner's port; to prevent both, add: --host-header ${at.replace(/:80$/, '')}`,
   ]
+}
+
+/** nginx completes the handshake without the client certificate that it demands, and refuses each request. */
+function nginxFault(reply: string): string | undefined {
+  const text = /^HTTP\/1\.. 400 .*(No required SSL certificate was sent)/s.exec(reply)?.[1]
+  return text && `${tlsFaults.clientCertificate}: it answers "400 ${text}".`
 }
 
 const dial = (app: AppTarget, connect = dialApp) => dialFromSource(app, connectMs, connect)
@@ -110,38 +135,24 @@ async function identify(app: AppTarget, host: string, tried?: DialectName): Prom
   return undefined
 }
 
-/** Sends no data, so the certificate need not be verified. */
+/** Sends no data, so the certificate need not be verified. An alert, such as the demand for a client certificate, is TLS too. */
 async function speaksTls(app: AppTarget, { host }: AppUrl): Promise<boolean> {
   const dialed = await dial(app, dialUnshared)
   if (!dialed.ok) return false
   const socket = connectTls(withTrust({ socket: dialed.stream, host, rejectUnauthorized: false }))
   const outcome = await settle(socket, 'secureConnect', replyMs, () => ({ ok: true, stream: socket }))
   socket.destroy()
-  return outcome.ok
+  return outcome.ok || /^ERR_SSL_.*(?:ALERT|UNSUPPORTED_PROTOCOL)/.test(outcome.cause ?? '')
 }
 
-async function explainFailure({ cause, reason, wasAccepted }: DialFailure, app: AppTarget, url: AppUrl): Promise<MeshError> {
+async function explainFailure({ cause, reason, tlsFault }: DialFailure, app: AppTarget, url: AppUrl): Promise<MeshError> {
   const at = hostPort(url.host, url.port)
   const code = cause ?? reason
-  if (code === 'ERR_TLS_CERT_ALTNAME_INVALID')
-    return refusal(
-      `The certificate at ${at} is not valid for ${url.host}`,
-      'Write a name that the certificate lists. If DNS does not lead to the app under that name, add it to /etc/hosts.',
-    )
-  if (code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID')
-    return refusal(`The certificate at ${at} is not valid now (${code})`, "Renew it, or correct this host's clock.")
-  if (/CERT|SIGNATURE|^INVALID_/.test(code))
-    return refusal(
-      `${app.tls?.ca ? 'The given CA does' : "This host's CAs do"} not verify the certificate at ${at} (${code})`,
-      'Name its CA, or the self-signed certificate, with --app-ca FILE.',
-    )
-  if (app.tls && (wasAccepted || /^ERR_SSL|^EPROTO$|^ECONNRESET$/.test(code))) {
-    const spoken = code.includes('ALERT') ? undefined : await identify({ ...app, port: url.port, tls: undefined }, at)
+  if (tlsFault) {
+    const mayBePlain = tlsFault.startsWith(tlsFaults.handshake) && !tlsFault.includes('alert')
+    const spoken = mayBePlain && (await identify({ ...app, port: url.port, tls: undefined }, at))
     if (spoken) return refusal(`The app at ${at} speaks ${dialects[spoken].name} without TLS`, `Write ${spoken}://${at}.`)
-    return refusal(
-      `The TLS handshake with ${at} failed (${code})`,
-      `If the app needs a client certificate or another protocol, write tcp://${at}.`,
-    )
+    return tlsRefusal(tlsFault, app, url)
   }
   if (app.address === ipv4Loopback && (await listeningAddresses(url.port)).includes('::1'))
     return refusal(

@@ -9,8 +9,8 @@ import { type HostPort, isLoopbackHost } from '../../lib/net/address.ts'
 import { networkAddress } from '../../lib/net/host-network.ts'
 import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
-import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
-import { type App, registeredCa, registeredUrl, withChange, appPortOf } from '../../mesh/catalog/managed-service.ts'
+import { parseAppUrl, parseServerName } from '../../mesh/catalog/app-url.ts'
+import { type App, registeredTrust, registeredUrl, withChange, appPortOf } from '../../mesh/catalog/managed-service.ts'
 import { type NodeService, ProxyConfig, listenAddress } from '../../mesh/catalog/service.ts'
 import { hostService, wanBindKey, wanBindPortKey } from '../../mesh/catalog/single-host.ts'
 import { hostSource, unusableSourceAddress, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
@@ -53,8 +53,16 @@ export async function resolveApp(
       'The app would take the partner for a local client: avoiding that needs Linux and an IPv4 network address. If the app requires credentials from local clients too, add: --source-address 127.0.0.1',
     )
   if (request.ca && scheme !== 'https') throw refusal('A CA needs an app at an https:// address.')
-  const ca = request.ca ?? (before && scheme === 'https' && registeredUrl(before)?.host === host ? registeredCa(before) : undefined)
-  const app = { url, address, sourceAddress, ca: ca ? validCertificates(ca) : undefined }
+  if (request.serverName && scheme !== 'https') throw refusal('A server name needs an app at an https:// address.')
+  const kept = before && scheme === 'https' && registeredUrl(before)?.host === host ? registeredTrust(before) : {}
+  const [ca, name] = [request.ca ?? kept.ca, request.serverName ?? kept.serverName]
+  const app = {
+    url,
+    address,
+    sourceAddress,
+    ca: ca ? validCertificates(ca) : undefined,
+    serverName: name ? parseServerName(name) : undefined,
+  }
   const problem = unusableSourceAddress(withChange(before ?? ProxyConfig.parse({}), { app }))
   if (problem) throw refusal(`${problem.text}: ${problem.advice}.`)
   return { app, local }

@@ -5,7 +5,7 @@
 import { listed } from '../../lib/text/listed.ts'
 import { sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { type App, PendingChange, registeredCa, shownAppUrl, withChange, portTarget } from '../../mesh/catalog/managed-service.ts'
+import { type App, PendingChange, registeredTrust, shownAppUrl, withChange, portTarget } from '../../mesh/catalog/managed-service.ts'
 import { NodeService } from '../../mesh/catalog/service.ts'
 import { isManaged, managedTag } from '../../mesh/catalog/single-host.ts'
 import { keys } from '../catalog/keys.ts'
@@ -39,7 +39,7 @@ export function restoredApp(key: string, present: Records, saved: Records): Rest
     const proxy = withChange(registered, PendingChange.optional().parse(jsonAt(records, pendingKey)) ?? {})
     const url = shownAppUrl(proxy, (jsonAt(records, defaultsKey) as { protocol?: string } | undefined)?.protocol || 'tcp')
     if (!url) return undefined
-    return { url, address: proxy.localServiceAddress ?? ipv4Loopback, sourceAddress: sourceAddressOf(proxy), ca: registeredCa(proxy) }
+    return { url, address: proxy.localServiceAddress ?? ipv4Loopback, sourceAddress: sourceAddressOf(proxy), ...registeredTrust(proxy) }
   }
   const kept = (...all: string[]) =>
     new Map(all.flatMap(each => (present.has(each) ? [[each, Buffer.from(present.get(each)!.value)]] : [])))

@@ -8,6 +8,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { tryParseJson } from '../../lib/text/try-parse-json.ts'
 import { ProxyConfig } from '../../mesh/catalog/service.ts'
 import { isSameName, sidecarId } from '../../mesh/names/service-name.ts'
+import type { Capability } from '../../wire/proxy-capabilities.ts'
 import { definitionOf } from '../apps/managed-services.ts'
 import { appsFormat } from '../catalog/open-store.ts'
 import { proxyStreams } from '../traffic/confirm-change.ts'
@@ -87,10 +88,15 @@ export async function demandConnectedSidecar(call: Call, service: string): Promi
 }
 
 /** Throws if the service's sidecar on the asking node is an Envoy or runs an earlier release. */
-export async function demandCurrentSidecar(call: Call, service: string, consequence: string): Promise<void> {
+export async function demandCurrentSidecar(
+  call: Call,
+  service: string,
+  consequence: string,
+  needed: Capability = 'managed-apps',
+): Promise<void> {
   const own = await sidecarStreams(call, service)
   // After a hot restart, the former process keeps its stream while it drains.
-  if (own.length === 0 || own.some(each => each.capabilities?.includes('managed-apps'))) return
+  if (own.length === 0 || own.some(each => each.capabilities?.includes(needed))) return
   throw new MeshError(
     'conflict',
     `The sidecar of ${service} is an Envoy or runs an earlier release, which ${consequence}. Nothing was changed. Restart "isthmus sidecar --all" with this release, or repeat "isthmus up".`,

@@ -1,7 +1,7 @@
 /** The proxies and gateways of the catalog, and whether their checks say that they run. */
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
-import { shownAppUrl } from '../../mesh/catalog/managed-service.ts'
+import { appTlsOf, shownAppUrl } from '../../mesh/catalog/managed-service.ts'
 import { isManaged } from '../../mesh/catalog/single-host.ts'
 import { hasConsumer } from '../../mesh/routing/exported.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
@@ -12,6 +12,8 @@ import { sidecarSuffix } from '../../mesh/names/service-name.ts'
 import type { RefusedProxy } from '../../wire/traffic-report.ts'
 import { namesLeadingTo } from '../catalog/entries/chains.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
+import { ipv4Loopback } from '../../lib/dial/loopback.ts'
+import { appTlsAdvice, tlsFaults } from '../../lib/dial/tls-fault.ts'
 import { otherListenerIn, otherListenerAdvice } from '../../lib/dial/other-listener.ts'
 
 export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>): CheckServiceNode[] {
@@ -64,7 +66,7 @@ export interface AppFault {
   advice: string
 }
 
-/** Explains a failing health check of an app that listens on another address, has an unusable certificate, or was shared by its URL. */
+/** Explains a failing health check of an app that listens on another address, fails in TLS, or was shared by its URL. */
 export function appFaultOf(
   { node, service }: CheckServiceNode,
   tables: Pick<Tables, 'checksOfInstance' | 'protocol'>,
@@ -72,12 +74,12 @@ export function appFaultOf(
   for (const { output } of tables.checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')) {
     const address = otherListenerIn(output)
     if (address) return { text: `Its port is open only on ${address}.`, advice: otherListenerAdvice(address) }
-    const code = /^TLS connect \S+ (\w*(?:CERT|SIGNATURE)\w*)$/.exec(output)?.[1]
-    if (code)
-      return {
-        text: `Its certificate is refused (${code}).`,
-        advice: 'Renew it, or repeat the share command with --app and --app-ca FILE.',
-      }
+    const [tls, found] = [appTlsOf(service.proxy), /^TLS connect \S+ (.+)$/.exec(output)?.[1]]
+    if (!tls || !found) continue
+    // A client agent of an earlier release reports only the code.
+    const text = /^\w*(?:CERT|SIGNATURE)\w*$/.test(found) ? `${tlsFaults.certificate} (${found}).` : found
+    const advice = appTlsAdvice(text, service.proxy.localServiceAddress ?? ipv4Loopback, tls)
+    if (advice) return { text, advice }
   }
   const url = isManaged(service) && shownAppUrl(service.proxy, tables.protocol(service.proxy.destinationServiceName ?? '').value)
   if (!url) return undefined

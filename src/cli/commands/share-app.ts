@@ -13,19 +13,21 @@ import { hostOperation } from '../host-operation.ts'
 export interface AppFlags {
   app?: string
   appCa?: string
+  appServerName?: string
   sourceAddress?: string
 }
 
 /** Returns the fields that an app adds to a share. The URL is parsed here too, so that a password in it is sent nowhere. */
 export async function appFields({ flags, args, context }: AgentCall<AppFlags>): Promise<object | undefined> {
-  const { app, appCa, sourceAddress } = flags
+  const { app, appCa, appServerName, sourceAddress } = flags
   if (app === undefined) {
-    if ((appCa ?? sourceAddress) === undefined) return undefined
-    throw new UserError(`${appCa === undefined ? '--source-address' : '--app-ca'} needs --app URL`)
+    const given = { '--app-ca': appCa, '--app-server-name': appServerName, '--source-address': sourceAddress }
+    for (const [flag, value] of Object.entries(given)) if (value !== undefined) throw new UserError(`${flag} needs --app URL`)
+    return undefined
   }
   const { url } = parseAppUrl(app)
   const CA = appCa && certificatesOfFile(appCa, await readText(appCa, context))
-  return { Name: args.join(), URL: url, CA, SourceAddress: sourceAddress }
+  return { Name: args.join(), URL: url, CA, ServerName: appServerName, SourceAddress: sourceAddress }
 }
 
 export function certificatesOfFile(name: string, text: string): string {

@@ -106,7 +106,8 @@ export function registerShare(program: Command, context: CliContext): void {
       '--app <url>',
       'register the running app at PORT, HOST:PORT, or a URL: http, https, h2c, grpc, postgres, mysql, redis, ssh or tcp',
     )
-    .option('--app-ca <file>', "verify an https:// app with the CAs in this PEM file; default: the system's CAs")
+    .option('--app-ca <file>', "verify an https:// app with the CAs in this PEM file, or pin its certificate; default: the system's CAs")
+    .option('--app-server-name <name>', "verify an https:// app under this name, and send it as SNI; '' restores the host of --app")
     .option(...callers)
     .option('--path <path>', 'allow only this path and those below it; repeatable', collectTexts)
     .option('--method <method>', 'allow only these HTTP methods; comma-separated or repeated', commaSeparated)

@@ -1,10 +1,13 @@
 /** Opens one connection that carries no mesh identity. One timeout covers the whole attempt, and a failed attempt closes its socket. */
+import type { X509Certificate } from 'node:crypto'
 import { connect as connectTcp, type Socket } from 'node:net'
 import { connect as connectTls, type ConnectionOptions } from 'node:tls'
 import { dialer } from './dialer.ts'
 import { timerDelay } from '../duration.ts'
 import { unrefInApp } from '../net/unref-sockets.ts'
 import { useSharedBuffer, socketOptions } from '../node-internals/socket-reads.ts'
+import { peerLeaf } from '../tls/peer-leaf.ts'
+import { certificateFault, handshakeFault } from './tls-fault.ts'
 
 export type Dialed<S> = DialSuccess<S> | DialFailure
 interface DialSuccess<S> {
@@ -25,6 +28,8 @@ export interface DialFailure {
   wasAccepted?: boolean
   /** Set if the server's certificate is refused for its dates. */
   dateFault?: { early: boolean; text: string } | undefined
+  /** Set by `dialPublicTls` if the server accepted the connection (tls-fault.ts). */
+  tlsFault?: string
 }
 
 export const refused: DialFailure = { ok: false, reason: 'refused', reset: 'remote connection failure' }
@@ -87,23 +92,47 @@ export async function dialTcp(
   }
 }
 
-/** Opens a TLS connection to a server outside the mesh. Node verifies its certificate according to `tls`. */
-export async function dialPublicTls(target: PlainTarget, timeoutMs: number, tls: ConnectionOptions): Promise<Dialed<Socket>> {
+/**
+ * Opens a TLS connection to a server outside the mesh. The caller gets the socket only if Node verifies the certificate according to `tls`,
+ * or if `isPinned` accepts the leaf. No session is resumed, so each connection proves the server's key.
+ */
+export async function dialPublicTls(
+  target: PlainTarget,
+  timeoutMs: number,
+  tls: Omit<ConnectionOptions, 'session'>,
+  isPinned?: (leaf: X509Certificate) => boolean,
+): Promise<Dialed<Socket>> {
   const { address: host, port, sourceAddress: localAddress } = target
   const endsMs = performance.now() + timeoutMs
   const tcp = localAddress || dialer.isSingleAttempt(host, port, false) ? undefined : await dialTcp(target, timeoutMs)
   if (tcp?.ok === false) return tcp
-  const options = { host, port, localAddress, socket: tcp?.stream, ...socketOptions, ...tls, rejectUnauthorized: true }
+  const options = { host, port, localAddress, socket: tcp?.stream, ...socketOptions, ...tls, rejectUnauthorized: false }
   const socket = tryOpen(() => connectTls(options))
   if (!socket) {
     tcp?.stream.destroy()
     return refused
   }
   socket.setNoDelay(true)
-  return settle<Socket>(socket, 'secureConnect', Math.max(1, endsMs - performance.now()), () => ({
-    ok: true,
-    stream: useSharedBuffer(socket),
-  }))
+  let isConnected = tcp !== undefined
+  let tlsFault: string | undefined
+  const onError = (error: Error) => (tlsFault ??= handshakeFault(error, peerLeaf(socket) !== undefined))
+  socket.once('connect', () => (isConnected = true))
+  // At `_tlsError`, the socket still has the server's certificate.
+  socket.prependOnceListener('_tlsError', onError).once('error', onError)
+  const isTrusted = () => {
+    const leaf = isPinned && peerLeaf(socket)
+    return (leaf && isPinned(leaf)) || socket.authorized
+  }
+  const dialed = await settle<Socket>(socket, 'secureConnect', Math.max(1, endsMs - performance.now()), () => {
+    if (!isTrusted()) {
+      tlsFault = certificateFault(socket, tls)
+      return { ...refused, cause: String(socket.authorizationError) }
+    }
+    // A server with TLS 1.2 can renegotiate with another certificate.
+    socket.on('secure', () => isTrusted() || socket.destroy())
+    return { ok: true, stream: useSharedBuffer(socket) }
+  })
+  return dialed.ok || !isConnected ? dialed : { ...dialed, tlsFault: tlsFault ?? handshakeFault({ message: 'no response' }) }
 }
 
 /** Returns undefined if Node throws while opening the socket. It does so for an invalid port, which a peer may have sent. */

@@ -75,6 +75,11 @@ export function parseAppUrl(given: string, { isLenient = false } = {}): AppUrl {
   }
 }
 
+export function parseServerName(given: string): string {
+  if (/^(?=.{1,253}$)\w[\w-]*(?:\.[\w-]+)*$/.test(given)) return given.toLowerCase()
+  throw new MeshError('bad-request', "The app's server name must be a host name without a port or a wildcard, such as nas.corp.example.")
+}
+
 function usualScheme(port: number): string | undefined {
   if (otherDatabasePorts.has(port) || otherAppPorts.has(port)) return 'tcp'
   return [...schemes].find(([, each]) => each.protocol === 'tcp' && each.port === port)?.[0]

@@ -6,7 +6,7 @@ import { hostPort } from '../../lib/net/address.ts'
 import { nameKey } from '../names/service-name.ts'
 import { type AppUrl, parseAppUrl } from './app-url.ts'
 import type { ProxyConfig, Upstream } from './service.ts'
-import { allowedOriginsKey, appCaKey, appUrlKey, bothLoopbacksKey } from './single-host.ts'
+import { allowedOriginsKey, appCaKey, appServerNameKey, appUrlKey, bothLoopbacksKey } from './single-host.ts'
 import { sourceAddressKey } from './source-address.ts'
 
 export const App = z.object({
@@ -14,8 +14,10 @@ export const App = z.object({
   /** The host that the sidecar dials: that of the URL, or the loopback address that it stands for. */
   address: z.string().max(253),
   sourceAddress: z.string().optional(),
-  /** The CAs of an `https://` app, in PEM. Default: those of the sidecar's host. */
+  /** The CAs or pinned certificates of an `https://` app, in PEM. Default: the CAs of the sidecar's host. */
   ca: z.string().optional(),
+  /** The name that is verified and sent as SNI. Default: the host of the URL. */
+  serverName: z.string().optional(),
 })
 export type App = z.infer<typeof App>
 
@@ -32,7 +34,13 @@ export function withChange(proxy: ProxyConfig, { app, closedPorts }: Omit<Pendin
   if (closedPorts) return { ...proxy, upstreams: proxy.upstreams?.filter(each => !closedPorts.includes(portTarget(each))) }
   if (!app) return proxy
   const { scheme, port } = parseAppUrl(app.url)
-  const config = { ...proxy.config, [appUrlKey]: app.url, [appCaKey]: app.ca, [sourceAddressKey]: app.sourceAddress }
+  const config = {
+    ...proxy.config,
+    [appUrlKey]: app.url,
+    [appCaKey]: app.ca,
+    [appServerNameKey]: app.serverName,
+    [sourceAddressKey]: app.sourceAddress,
+  }
   return {
     ...proxy,
     localServiceAddress: app.address,
@@ -56,15 +64,16 @@ export function registeredUrl({ config }: ProxyConfig): AppUrl | undefined {
   }
 }
 
-export function registeredCa({ config }: ProxyConfig): string | undefined {
-  const ca = config?.[appCaKey]
-  return typeof ca === 'string' ? ca : undefined
+export function registeredTrust({ config }: ProxyConfig): Pick<App, 'ca' | 'serverName'> {
+  const [ca, serverName] = [appCaKey, appServerNameKey].map(key => config?.[key]).map(each => (typeof each === 'string' ? each : undefined))
+  return { ca, serverName }
 }
 
 /** Returns undefined unless the app has an `https://` address. */
 export function appTlsOf(proxy: ProxyConfig): { port: number; serverName: string; ca: string | undefined } | undefined {
   const url = registeredUrl(proxy)
-  return url?.scheme === 'https' ? { port: url.port, serverName: url.host, ca: registeredCa(proxy) } : undefined
+  const { ca, serverName } = registeredTrust(proxy)
+  return url?.scheme === 'https' ? { port: url.port, serverName: serverName || url.host, ca } : undefined
 }
 
 /** Returns undefined for the service `host`, and for a new app until its first share is committed. */

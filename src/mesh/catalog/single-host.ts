@@ -55,9 +55,10 @@ export const bothLoopbacksKey = 'isthmus_both_loopbacks'
 /** Key in an upstream's `Config`. If present, the port refuses foreign web pages, except those of the listed origins. */
 export const allowedOriginsKey = 'isthmus_allowed_origins'
 
-/** Keys in a sidecar's `Config` with the URL of its app, and with the CAs of an `https://` app. */
+/** Keys in a sidecar's `Config` with the URL of its app, and with the CAs, pins and server name of an `https://` app. */
 export const appUrlKey = 'isthmus_app_url'
 export const appCaKey = 'isthmus_app_ca'
+export const appServerNameKey = 'isthmus_app_server_name'
 
 /** The name of the critical check with which the gateway of `isthmus up` stays registered after a clean stop. */
 export const stoppedCheckName = 'Gateway stopped'

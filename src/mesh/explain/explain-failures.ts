@@ -2,6 +2,7 @@
  * Explains why calls fail and what to do. It refines the default texts of failure-reasons.ts by the failure's detail and the service's
  * owner.
  */
+import { isTlsError } from '../../lib/dial/tls-fault.ts'
 import { otherListenerAdvice, otherListenerIn } from '../../lib/dial/other-listener.ts'
 import { checkNetwork, failureReasons, type Explained, type FailureReason } from '../records/failure-reasons.ts'
 
@@ -62,6 +63,11 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   if (noDescriptors.codes.test(detail)) return { cause: `${noDescriptors.cause} ${code}`, advice: noDescriptors.advice }
   const elsewhere = reason === 'app-unreachable' && otherListenerIn(detail)
   if (elsewhere) return { cause: `its sidecar cannot connect to the app ${code}`, advice: otherListenerAdvice(elsewhere) }
+  if (reason === 'app-unreachable' && isTlsError(detail))
+    return {
+      cause: `its sidecar cannot connect to the app by TLS ${code}`,
+      advice: "The sidecar's log has the reason. If the app's certificate is pinned, the sidecar must run this release.",
+    }
   if (reason === 'protocol-mismatch' && detail === detailMarks.tls)
     return {
       cause: `the caller speaks TLS, but the service is configured as HTTP ${code}`,

@@ -2,6 +2,7 @@
 import type { Socket } from 'node:net'
 import { dialApp } from '../../lib/dial/app.ts'
 import type { Dialed } from '../../lib/dial/connect.ts'
+import { lateFault } from '../../lib/dial/tls-fault.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
@@ -54,18 +55,19 @@ export class AppDialer {
     const dialed = await this.#address.dial(app, localConnectTimeoutMs, (at, timeoutMs) => this.#dial(at, timeoutMs, callerUri))
     if (dialed.ok) {
       this.#cpuBudget?.add(dialed.stream)
+      if (app.tls) void lateFault(dialed.stream).then(fault => fault && this.#report(app, fault))
       return dialed
     }
-    this.onFailure?.()
     const note = dialed.cause === 'ECONNREFUSED' && !app.socketPath ? await this.#noteOn(app) : undefined
     this.lastCause = note === undefined ? undefined : { reason: 'app-unreachable', detail: `${dialed.cause}; ${note}` }
     if (app.tls && dialed.cause) this.lastCause ??= { reason: 'app-unreachable', detail: dialed.cause }
-    this.#failures.report(
-      'warn',
-      '',
-      `cannot reach the app at ${addressText(app)}: ${this.lastCause?.detail ?? dialed.cause ?? dialed.reset}`,
-    )
+    this.#report(app, dialed.tlsFault ?? this.lastCause?.detail ?? dialed.cause ?? dialed.reset)
     return dialed
+  }
+
+  #report(app: App, cause: string): void {
+    this.onFailure?.()
+    this.#failures.report('warn', '', `cannot reach the app at ${addressText(app)}: ${cause}`)
   }
 
   #noteOn({ address, port }: App): Promise<string | undefined> {

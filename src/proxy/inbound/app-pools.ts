@@ -3,6 +3,7 @@
  * connections.
  */
 import type { Socket } from 'node:net'
+import { hasLostPin } from '../../lib/dial/app.ts'
 import { toRawSocket } from '../../lib/node-internals/raw-socket.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'
@@ -45,6 +46,10 @@ function dialerOf(binding: Binding, dialer: AppDialer): Pick<PoolDialer<never, S
       // The app may have moved since the endpoint was picked, and the waiting requests were prepared for the former one.
       const dialed = self && (await dialer.dial({ app: (endpoint as AppEndpoint).app, localConnectTimeoutMs: self.localConnectTimeoutMs }))
       if (!dialed) return { ok: false, failure: noApp }
+      if (dialed.ok && hasLostPin(dialed.stream, binding()?.plan.self.app)) {
+        dialed.stream.destroy()
+        return { ok: false, failure: noApp }
+      }
       return dialed.ok ? { ok: true, stream: dialed.stream, endpoint } : { ok: false, failure: { reset: dialed.reset } }
     },
   }

@@ -6,6 +6,7 @@ import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { ConnectionSet } from '../io/connection-set.ts'
+import { hasLostPin } from '../../lib/dial/app.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ServedConnection } from '../io/served-connection.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
@@ -488,8 +489,10 @@ export class Inbound {
     this.#former.update(binding.plan)
     const appAddress = JSON.stringify(binding.plan.self.app)
     if (appAddress !== this.#appAddress) {
-      this.#appPool.setKey(appAddress)
-      this.#appHttp2Pool.setKey(appAddress)
+      for (const pool of [this.#appPool, this.#appHttp2Pool]) {
+        pool.setKey(appAddress)
+        pool.update(socket => (hasLostPin(socket, binding.plan.self.app) ? 'close' : 'keep'))
+      }
     }
     this.#appAddress = appAddress
     const hasOtherRoots = (realm: string) => before?.plan.inboundRoots.get(realm) !== binding.plan.inboundRoots.get(realm)

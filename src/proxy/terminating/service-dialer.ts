@@ -52,7 +52,10 @@ export class ServiceDialer implements OutsideDialer {
   async dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>> {
     const dialed = await (this.#tls ? this.#dialTls(endpoint, this.#tls, timeoutMs) : dialPlain(endpoint, timeoutMs))
     if (dialed.ok) keepAlive(dialed.stream, true)
-    else this.#onFailure(`cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.cause ?? dialed.reset}`)
+    else
+      this.#onFailure(
+        `cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.tlsFault ?? dialed.cause ?? dialed.reset}`,
+      )
     if (!dialed.ok && !this.#tls?.sni) this.#onUnreached(endpoint.address)
     return dialed
   }

@@ -60,8 +60,10 @@ const gateway = await vendor.server.proxy('gateway', 'gateway', '--address', `12
 const token = (await vendor.server.api('POST', '/v1/peering/token', { PeerName: 'globex' })).json as object
 await acme.server.api('POST', '/v1/peering/establish', { PeerName: 'vendor', ...token })
 
-const certificate = issue('wiki', { names: ['localhost'] })
-const [caFile, otherCaFile] = [certificate, issue('other')].map(({ cert, key }) => {
+const root = issue('root', { isCa: true })
+const certificate = issue('wiki', { issuer: root, names: ['localhost'] })
+const [factory, replaced] = [issue('factory'), issue('factory')]
+const [caFile, factoryFile, replacedFile] = [root, factory, replaced].map(({ cert, key }) => {
   const path = join(temporaryDirectory('apps'), 'ca.pem')
   writeFileSync(path, `${key}\n${cert}`)
   return path
@@ -82,14 +84,18 @@ let slowCall: ReturnType<typeof call>
 
 await t.test('a refusal and a dry run leave nothing', async t => {
   const ssh = await listen(createTcpServer(socket => socket.resume().write('SSH-2.0-test\r\n')))
+  const demanding = await listen(createTlsServer({ cert: factory.cert, key: factory.key, requestCert: true }))
   const cases = {
     [`${oldApp} --path v1`]: /must begin with \//,
     [`${tlsApp}`]: /speaks TLS.*Write https:/,
     [`${ssh}`]: /speaks SSH.*Write ssh:/,
     [`https://localhost:${oldApp}`]: /without TLS.*Write http:/,
-    [`https://localhost:${tlsApp}`]: /CAs do not verify.*--app-ca/,
-    [`https://localhost:${tlsApp} --app-ca ${otherCaFile}`]: /given CA does not verify/,
-    [`https://127.0.0.1:${tlsApp} --app-ca ${caFile}`]: /not valid for 127.0.0.1/,
+    [`https://localhost:${tlsApp}`]: /unable to verify the first certificate.*--app-ca/,
+    [`https://localhost:${tlsApp} --app-ca ${factoryFile}`]: new RegExp(`DNS:localhost.*${certificate.fingerprint}.*pin this`),
+    [`https://127.0.0.1:${tlsApp} --app-ca ${caFile}`]: /not valid for 127.0.0.1.*--app-server-name/,
+    [`https://localhost:${tlsApp} --app-ca ${caFile} --app-server-name wiki.example`]: /not valid for wiki.example/,
+    [`https://localhost:${demanding} --app-ca ${factoryFile}`]: /demands a client certificate.*tcp:/,
+    [`${oldApp} --app-server-name wiki.example`]: /needs an app at an https:/,
     [`${vendor.client.ports.http}`]: /belongs to isthmus/,
     'postgres://acme:secret@localhost': /^(?!.*secret).*password/s,
   }
@@ -238,18 +244,50 @@ await t.test('an https app gets its own Host, and is limited by path', async t =
   t.match((await vendor.run('status')).stdout, new RegExp(`wiki +https://localhost:${tlsApp} +client +yes`))
 })
 
-await t.test('the sidecar refuses another certificate, and a failed call makes the agent probe the app', async t => {
-  const output = async () => ((await vendor.client.api('GET', '/v1/agent/checks')).json as any)['service:wiki'].Output
-  await until('the check is idle', async () => (await output()).startsWith('No connection'))
-  const { cert, key } = issue('impostor', { names: ['localhost'] })
-  tlsServer.setSecureContext({ cert, key })
-  tlsServer.closeAllConnections()
-  await until(
-    'it connects',
-    async () => (await call(wikiPort, '/v1/secret')).status === 503 && /^TLS connect.*(?:CERT|SIGNATURE)/.test(await output()),
-  )
+await t.test('an app at an address is verified under its server name, which a repetition keeps', async t => {
+  const url = `https://127.0.0.1:${tlsApp}`
+  t.match(await share(`wiki --app ${url} --app-ca ${caFile} --app-server-name localhost`), { code: 0, stdout: /verified as localhost/ })
+  t.equal((await call(wikiPort, '/v1')).status, 200)
+  t.match(await share(`wiki --app ${url}`), { code: 0, stdout: /^Already shared/ })
+  t.match(await share(`wiki --app ${url} --app-server-name=`), refused(/not valid for 127.0.0.1/), 'an empty name removes it')
+  const file = join(temporaryDirectory('apps'), 'access.yaml')
+  const keys = `app-ca: "${caFile}", app-server-name: wiki.example, source-address: 127.0.0.1`
+  writeFileSync(file, `apps: [{ name: nas, app: "${url}", ${keys}, shares: [{ with: globex }] }]`)
+  t.match(await vendor.run(`apply ${file} --dry-run`), refused(/not valid for wiki.example/), 'a file has the key too')
+})
+
+await t.test('a pinned app that changes its certificate gets no call, and a removed pin closes its connections', async t => {
+  const pin = (file: string) => share(`wiki --app https://127.0.0.1:${tlsApp} --app-ca ${file}`)
+  const present = ({ cert, key }: typeof factory) => tlsServer.setSecureContext({ cert, key })
+  present(factory)
+  t.match(await pin(factoryFile!), { code: 0 })
+  tlsServer.once('upgrade', (_request, socket) => socket.write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n'))
+  const session = connect(wikiPort, '127.0.0.1').on('error', () => {})
+  session.write('GET /v1 HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n')
+  t.match(String(await once(session, 'data')), /^HTTP.1.1 101/)
+
+  // The app is down first, as during a restart, so the check is critical already when the certificate changes.
+  const status = async () => (await vendor.run('status')).stdout
+  tlsServer.close()
+  await until('status reports the app', async () => (await call(wikiPort, '/v1')).status === 503 && /does not answer/.test(await status()))
+  present(replaced)
+  await listen(tlsServer, tlsApp)
+  await until('status says why', async () => (await status()).includes(replaced.fingerprint))
+  t.match(await status(), /certificate is refused.*\n.*pin this certificate/)
+  t.equal((await call(wikiPort, '/v1/secret')).status, 503)
   t.notOk(reached.has('tls /v1/secret'))
-  await until('check names the repair', async () => /certificate is refused.*\n.*--app-ca/.test((await vendor.run('check')).stdout))
+
+  t.notOk(session.destroyed, 'the connection to the pinned certificate is still open')
+  t.match(await pin(replacedFile!), { code: 0 })
+  await until('the WebSocket is closed', async () => session.destroyed)
+  await answers(wikiPort, 200, '/v1')
+
+  present(factory)
+  tlsServer.closeAllConnections()
+  await until('a failed call makes the agent probe the app', async () => {
+    return (await call(wikiPort, '/v1/secret')).status === 503 && (await status()).includes(factory.fingerprint)
+  })
+  t.notOk(reached.has('tls /v1/secret'), 'the sidecar has refused the certificate itself')
 })
 
 await t.test('a working tcp app gets no empty connection, and a stopped one is noticed', async t => {

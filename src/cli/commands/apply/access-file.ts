@@ -16,7 +16,7 @@ import { shellWord } from '../../../lib/text/shell-word.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { loadYaml } from '../../../lib/text/yaml-on-demand.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
+import { parseAppUrl, parseServerName } from '../../../mesh/catalog/app-url.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { hostSource } from '../../../mesh/catalog/source-address.ts'
 import { isHostHeader } from '../../../mesh/match/host-rewrite.ts'
@@ -38,7 +38,14 @@ export interface ListedShare {
 
 export interface ListedApp {
   name: string
-  address: { URL: string; CA: string; HostHeader: string | undefined; SourceAddress: string | undefined; ForwardCerts: boolean | undefined }
+  address: {
+    URL: string
+    CA: string
+    ServerName: string | undefined
+    HostHeader: string | undefined
+    SourceAddress: string | undefined
+    ForwardCerts: boolean | undefined
+  }
   /** The address as flags of `isthmus share`. */
   flags: string
   shares: ListedShare[]
@@ -120,33 +127,28 @@ const appItem = (directory: string) =>
       name: text,
       app: parsedBy(text, url => parseAppUrl(url, { isLenient: true })),
       'app-ca': parsedBy(text, name => readCaFile(resolve(directory, name))).optional(),
+      'app-server-name': parsedBy(text, parseServerName).optional(),
       'host-header': text.refine(isHostHeader, 'write HOST or HOST:PORT').optional(),
       'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
       'forward-certs': z.enum(['true', 'false'], 'write true or false').optional(),
       shares: listOf(shareItem),
     }),
-    ({
-      name,
-      app,
-      'app-ca': ca,
-      'host-header': HostHeader,
-      'source-address': SourceAddress,
-      'forward-certs': certs,
-      shares: groups,
-    }): ListedApp => {
+    ({ name, app, 'app-ca': ca, 'forward-certs': certs, shares: groups, ...others }): ListedApp => {
+      const { 'app-server-name': ServerName, 'host-header': HostHeader, 'source-address': SourceAddress } = others
       const shares = groups.flat()
       demandAppName(name)
       demandDistinct(shares, each => each.caller)
       if (app.protocol === 'tcp' && (HostHeader || shares.some(({ terms }) => terms.Paths.length + terms.Methods.length > 0)))
         throw new UserError(`path, method and host-header need an HTTP app, and ${name} is tcp`)
-      if (ca && app.scheme !== 'https') throw new UserError('app-ca needs an app at an https:// address')
-      const flags = asFlags({ app: app.url, 'app-ca': ca?.path, 'host-header': HostHeader, 'source-address': SourceAddress })
+      if ((ca || ServerName) && app.scheme !== 'https')
+        throw new UserError(`${ca ? 'app-ca' : 'app-server-name'} needs an app at an https:// address`)
+      const flags = asFlags({ app: app.url, 'app-ca': ca?.path, ...others })
       const ForwardCerts = certs && certs === 'true'
       const certsFlag = certs ? ` --${ForwardCerts ? '' : 'no-'}forward-certs` : ''
       return {
         name,
         flags: flags + certsFlag,
-        address: { URL: app.url, CA: ca?.pems ?? '', HostHeader, SourceAddress, ForwardCerts },
+        address: { URL: app.url, CA: ca?.pems ?? '', ServerName, HostHeader, SourceAddress, ForwardCerts },
         shares,
         ...(app.warning && { warning: app.warning }),
       }

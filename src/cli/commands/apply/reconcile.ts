@@ -262,6 +262,7 @@ function withResets(address: ListedApp['address'], formerKeys: readonly string[]
   const { site = '', host } = parseAppUrl(address.URL)
   return {
     ...address,
+    ServerName: address.ServerName ?? (formerKeys.includes('ServerName') ? '' : undefined),
     HostHeader: address.HostHeader ?? (formerKeys.includes('HostHeader') ? site : undefined),
     ForwardCerts: address.ForwardCerts ?? (formerKeys.includes('ForwardCerts') ? false : undefined),
     SourceAddress: address.SourceAddress ?? (formerKeys.includes('SourceAddress') && isLoopbackHost(host) ? hostSource : undefined),

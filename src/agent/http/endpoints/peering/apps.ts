@@ -17,8 +17,9 @@ import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import { AppRemoval, AppRequest, appsPath } from '../../../../wire/apps.ts'
 import { type ShareResult, sharesPath } from '../../../../wire/shares.ts'
 import { appLines, appNotes } from '../../../apps/app-notes.ts'
-import { probeApp } from '../../../apps/probe.ts'
+import { type Probed, probeApp } from '../../../apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../apps/resolve-app.ts'
+import { namesFormat } from '../../../catalog/open-store.ts'
 import { sourceAddressNotes } from '../../../catalog/source-address-notes.ts'
 import { forgetApp, presentApp, sharedAs, otherHosts } from '../../../sharing/apps.ts'
 import { sharingView } from '../../../sharing/sharing-view.ts'
@@ -36,12 +37,16 @@ const texts = { prefix: 'Request decode failed' }
 
 const shareStep = clusterStep(
   { name: 'app', needs: permission('mesh', 'write'), what: 'a client agent stores the share of its app' },
-  z.object({ request: AppRequest, app: App }),
-  async (call, { request, app }) => {
+  z.object({ request: AppRequest, app: App, needsPin: z.boolean().optional() }),
+  async (call, { request, app, needsPin }) => {
     const { unfiltered: tables } = call
     const [node, service] = [askedNode(call), request.name]
     if (!request.dryRun) await demandConnectedSidecar(call, service)
     if (parseAppUrl(app.url).scheme === 'https') await demandCurrentSidecar(call, service, 'cannot reach an https:// app')
+    if (needsPin) await demandCurrentSidecar(call, service, 'accepts no pinned certificate', 'pinned-apps')
+    const older = app.serverName ? call.agent.servers.olderThan(namesFormat) : []
+    if (older.length > 0)
+      throw new MeshError('conflict', `The servers ${older.join(', ')} would ignore the server name; update them first.`)
     const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
     const { result, changes } = await putShare(call, { ...request, services: [service] }, { node, app })
     const changed = new EntrySet(changes.map(each => each.after)).get('service-defaults', service)
@@ -78,14 +83,17 @@ async function put(call: Call): Promise<Reply> {
     await demandTokenChange(call, name, true)
     const { app, local } = await resolveApp(request, managed.proxyOf(name), await ownPorts(call))
     // The given CA may come with a private key, which must not leave this host.
-    const store = (dryRun: boolean) => shareStep.run(call, { request: { ...request, ca: undefined, dryRun }, app })
+    const store = (dryRun: boolean, needsPin?: boolean) =>
+      shareStep.run(call, { request: { ...request, ca: undefined, dryRun }, app, needsPin })
     const planned = await store(true)
-    const probed = await probeApp(planned.target, url, planned.host).catch((error: unknown) => {
+    if (app.serverName && planned.target.tls?.serverName !== app.serverName)
+      throw new MeshError('conflict', 'The servers would ignore the server name; update them first.')
+    const { warnings, needsPin } = await probeApp(planned.target, url, planned.host).catch((error: unknown): Probed => {
       if (!request.mayBeDown || !(error instanceof MeshError) || error.reason !== 'tcp') throw error
-      return [`nothing listens at ${url.url} yet, so calls to ${name} fail until the app has started`]
+      return { warnings: [`nothing listens at ${url.url} yet, so calls to ${name} fail until the app has started`] }
     })
-    const notes = [...probed, ...appNotes(app, local, planned.host, managed)]
-    const { result } = request.dryRun ? planned : await managed.commitApp(name, call.token, call.signal, () => store(false))
+    const notes = [...warnings, ...appNotes(app, local, planned.host, managed)]
+    const { result } = request.dryRun ? planned : await managed.commitApp(name, call.token, call.signal, () => store(false, needsPin))
     if (!request.dryRun && !request.mayBeDown) await managed.demandHealthy(name, call.signal)
     return json({ ...result, Warnings: [...result.Warnings, ...notes] } satisfies ShareResult)
   })

@@ -20,14 +20,16 @@ type TlsError = Partial<NodeJS.ErrnoException & { reason: string }>
 
 /** Call it before the socket is destroyed. */
 export function certificateFault(socket: TLSSocket, { checkServerIdentity }: ConnectionOptions): string {
-  const wantedName = () => (checkServerIdentity?.('', socket.getPeerCertificate()) as { host?: string } | undefined)?.host ?? 'its address'
-  // Node has no code for many of OpenSSL's reasons, such as a weak key, and keeps the text only in the socket's handle.
-  const reason = (socket as { ssl?: { verifyError?(): Error | null } }).ssl?.verifyError?.()?.message ?? `not valid for ${wantedName()}`
+  // Node has no code for many of OpenSSL's reasons, such as a weak key, and keeps the text only in the socket's handle. Newer versions
+  // append advice on their own flags.
+  const chainError = (socket as { ssl?: { verifyError?(): Error | null } }).ssl?.verifyError?.()?.message.split(';')[0]
+  const nameError = () => checkServerIdentity?.('', socket.getPeerCertificate()) as { host?: string } | undefined
+  const reason = chainError ?? `not valid for ${nameError()?.host ?? 'its address'}`
   const leaf = peerLeaf(socket)
   return `${tlsFaults.certificate}: ${reason} (${String(socket.authorizationError)}).${leaf ? ` ${describe(leaf)}` : ''}`
 }
 
-function describe({ subject = '', subjectAltName, validFrom, validTo, fingerprint256 }: X509Certificate): string {
+function describe({ subject = '', subjectAltName, validFrom, validTo, fingerprint256 }: Partial<X509Certificate>): string {
   const shown = (text: string) => visible(text.replaceAll('\n', ', ').slice(0, 300))
   const names = subjectAltName ? `the names ${shown(subjectAltName)}` : 'no alternative names'
   return `It has the subject "${shown(subject)}", ${names}, the dates ${validFrom} to ${validTo}, and the SHA-256 fingerprint ${fingerprint256}.`
@@ -53,7 +55,13 @@ export function isTlsError(code: string): boolean {
   return /^(?:ERR_SSL_|ERR_TLS_|EPROTO$|UNSPECIFIED$|INVALID_|UNABLE_TO_|PATH_LENGTH_)|CERT/.test(code)
 }
 
-/** Returns the next step for the operator of an `https://` app; undefined if `fault` is no fault of this file. */
+const repairs: [RegExp, string][] = [
+  [/\(ERR_TLS_CERT_ALTNAME_INVALID\)/, 'Share the app with one of its names in --app-server-name NAME'],
+  [/\(CERT_(?:HAS_EXPIRED|NOT_YET_VALID)\)/, "Renew it, or correct the clock of the sidecar's host"],
+  [/too weak \(/, 'Replace it by one with a stronger key and signature'],
+]
+
+/** Returns the next step for the operator of an `https://` app; undefined if `fault` is not a TLS fault. */
 export function appTlsAdvice(fault: string, address: string, { port, serverName }: { port: number; serverName: string }) {
   const at = hostPort(address, port)
   if (fault.startsWith(tlsFaults.clientCertificate))
@@ -61,11 +69,7 @@ export function appTlsAdvice(fault: string, address: string, { port, serverName 
   if (fault.startsWith(tlsFaults.handshake))
     return `A sidecar needs TLS 1.2 or later, with current ciphers. Enable that in the app, or share it with --app tcp://${at}.`
   if (!fault.startsWith(tlsFaults.certificate)) return undefined
-  const repair = fault.includes('(ERR_TLS_CERT_ALTNAME_INVALID)')
-    ? 'Share the app with one of its names in --app-server-name NAME'
-    : /\(CERT_(?:HAS_EXPIRED|NOT_YET_VALID)\)/.test(fault)
-      ? "Renew it, or correct the clock of the sidecar's host"
-      : 'Share the app with its CA in --app-ca FILE'
+  const repair = repairs.find(([reason]) => reason.test(fault))?.[1] ?? 'Share the app with its CA in --app-ca FILE'
   const fetch = `openssl s_client -connect ${shellWord(at)} ${isIP(serverName) ? '-noservername' : `-servername ${shellWord(serverName)}`}`
   return `${repair}. Or pin this certificate with --app-ca app.pem, if the app's own console shows the same fingerprint. To save it: ${fetch} </dev/null | openssl x509 -fingerprint -sha256 | tee app.pem`
 }

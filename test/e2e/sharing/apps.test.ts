@@ -90,7 +90,7 @@ await t.test('a refusal and a dry run leave nothing', async t => {
     [`${tlsApp}`]: /speaks TLS.*Write https:/,
     [`${ssh}`]: /speaks SSH.*Write ssh:/,
     [`https://localhost:${oldApp}`]: /without TLS.*Write http:/,
-    [`https://localhost:${tlsApp}`]: /unable to verify the first certificate.*--app-ca/,
+    [`https://localhost:${tlsApp}`]: /certificate is refused: unable to .*--app-ca/,
     [`https://localhost:${tlsApp} --app-ca ${factoryFile}`]: new RegExp(`DNS:localhost.*${certificate.fingerprint}.*pin this`),
     [`https://127.0.0.1:${tlsApp} --app-ca ${caFile}`]: /not valid for 127.0.0.1.*--app-server-name/,
     [`https://localhost:${tlsApp} --app-ca ${caFile} --app-server-name wiki.example`]: /not valid for wiki.example/,

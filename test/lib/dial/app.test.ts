@@ -1,3 +1,5 @@
+// How a sidecar and the health check verify an https:// app: by a CA, or by a pinned certificate.
+import { constants } from 'node:crypto'
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { createServer, type TlsOptions, type TLSSocket } from 'node:tls'
@@ -75,6 +77,28 @@ for (const maxVersion of ['TLSv1.2', 'TLSv1.3'] as const) {
     t.match(await probeTlsApp(ProxyConfig.parse({ config })), { status: 'critical', output: /It demands a client certificate: .*alert/ })
   })
 }
+
+t.test('the certificate of a renegotiation is verified too', async t => {
+  const next = issue('factory')
+  const secureOptions = constants.SSL_OP_NO_SESSION_RESUMPTION_ON_RENEGOTIATION
+  const { server, port } = await serve(factory, { maxVersion: 'TLSv1.2', secureOptions })
+  server.on('secureConnection', (socket: TLSSocket) =>
+    socket.once('data', () => {
+      socket.setKeyCert({ cert: next.cert, key: next.key })
+      socket.renegotiate({}, () => socket.write('x'))
+    }),
+  )
+  const firstEvent = async (ca: string) => {
+    const dialed = await dialApp(appAt(port, ca), 30_000)
+    if (!dialed.ok) throw new Error(dialed.tlsFault)
+    dialed.stream.write('x')
+    const event = await Promise.race(['data', 'close'].map(name => once(dialed.stream, name).then(() => name)))
+    dialed.stream.destroy()
+    return event
+  }
+  t.equal(await firstEvent(factory.cert + next.cert), 'data', 'a pinned one passes')
+  t.equal(await firstEvent(factory.cert), 'close', 'another one closes the connection')
+})
 
 t.test('a connection loses its pin only if its own certificate leaves the file', async t => {
   const { port } = await serve(factory)

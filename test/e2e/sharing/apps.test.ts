@@ -261,7 +261,9 @@ await t.test('a pinned app that changes its certificate gets no call, and a remo
   const present = ({ cert, key }: typeof factory) => tlsServer.setSecureContext({ cert, key })
   present(factory)
   t.match(await pin(factoryFile!), { code: 0 })
-  tlsServer.once('upgrade', (_request, socket) => socket.write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n'))
+  tlsServer.once('upgrade', (_request, socket) =>
+    socket.on('error', () => {}).write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n'),
+  )
   const session = connect(wikiPort, '127.0.0.1').on('error', () => {})
   session.write('GET /v1 HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n')
   t.match(String(await once(session, 'data')), /^HTTP.1.1 101/)

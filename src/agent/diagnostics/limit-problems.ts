@@ -6,7 +6,7 @@ import { isHostOfUp, maxConnectionsMeta } from '../../mesh/catalog/single-host.t
 import { hasEnded } from '../../mesh/peering/peering.ts'
 import { limitTextOf } from '../../mesh/records/proxy-limits.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
-import { proxyKey, trafficWindowMs, type ReachedLimit, type TrafficReport } from '../../wire/traffic-report.ts'
+import { trafficWindowMs, type ReachedLimit } from '../../wire/traffic-report.ts'
 import type { ServiceRows, TrafficRows, TrafficScene } from '../traffic/traffic-rows.ts'
 import { nodesOf, type Found } from './problems.ts'
 
@@ -16,15 +16,9 @@ const hostMemory = { base: 192, perPartner: 1.3 } as const
 type Refusal = ReachedLimit & { node: string }
 
 export function* limitProblems({ services }: TrafficRows, scene: TrafficScene, by: Authorizer): Generator<Found> {
-  const byProxy = groupBy(
-    scene.heard.flatMap(each => each.reports),
-    each => each.proxy,
-  )
   const memoryByNode = new Map<string, number>()
   for (const rows of services) {
-    const reports = rows.proxies.flatMap(({ node, proxyId }): (TrafficReport & { node: string })[] =>
-      (byProxy.get(proxyKey(node, proxyId)) ?? []).map(({ report }) => ({ ...report, node })),
-    )
+    const { reports = [] } = rows
     const refusals = reports.flatMap(({ limits = [], node }) => limits.map(each => ({ ...each, node })))
     const unresolved = refusals.filter(each => !wasRaised(each, scene))
     for (const same of groupBy(unresolved, each => each.limit).values()) yield* ofLimit(rows, same, scene, by)

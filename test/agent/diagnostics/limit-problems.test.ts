@@ -4,14 +4,12 @@ import { limitProblems } from '../../../src/agent/diagnostics/limit-problems.ts'
 import type { TrafficRows, TrafficScene } from '../../../src/agent/traffic/traffic-rows.ts'
 import { denyAllAuthorizer, managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { maxConnectionsMeta, sidecarsTokenMeta } from '../../../src/mesh/catalog/single-host.ts'
-import { proxyKey } from '../../../src/wire/traffic-report.ts'
 
 function problems(report: object, { isUp = true, limit = '', partners = 0, by = managementAuthorizer } = {}) {
-  const rows = { services: [{ traffic: { service: 'db' }, proxies: [{ node: 'vendor', proxyId: 'db-proxy' }] }] }
+  const rows = { services: [{ traffic: { service: 'db' }, reports: [{ ...report, node: 'vendor' }] }] }
   const scene = {
     tables: { node: () => ({ value: { meta: isUp ? { [sidecarsTokenMeta]: 'x', [maxConnectionsMeta]: limit } : {} } }) },
     peerings: [...Array.from({ length: partners }, () => ({ state: 'ACTIVE' })), { state: 'PENDING' }],
-    heard: [{ reports: [{ proxy: proxyKey('vendor', 'db-proxy'), report }] }],
   }
   return [...limitProblems(rows as unknown as TrafficRows, scene as unknown as TrafficScene, by)]
 }

@@ -10,7 +10,7 @@ export interface LimitText {
   isWarning?: boolean
 }
 
-const fairPart = 'Each partner has a reserve and may use the common half.'
+const fairPart = 'One partner gets at most half of it, plus its own reserve.'
 const ofService = {
   advice: `${fairPart} If the calls are wanted, raise --max-connections of "isthmus sidecar --all".`,
   adviceOfUp: (value: number) => `${fairPart} If the calls are wanted, raise the limit there: isthmus up --max-connections ${2 * value}`,
@@ -31,7 +31,7 @@ const texts = {
   },
   buffers: {
     name: value => `the budget of ${Math.round(value / 2 ** 20)} MiB for data that waits for a reader`,
-    advice: `An app or client has stopped reading, here or at the partner: restart it, or add memory. ${fairPart}`,
+    advice: `${fairPart} An app or client has stopped reading, here or at the partner: restart it, or add memory.`,
   },
   'app-capacity': {
     name: value => `the limit of ${value} concurrent calls to its app`,

@@ -109,16 +109,15 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   editResponse(head: CookieHead): void {
     this.record.responded(head)
     const { rewritten, plaintextHost } = this
-    if (rewritten !== undefined) restoreHost(head, rewritten.host, rewritten.asked, this.isForeign)
-    if (plaintextHost === undefined) return
-    restoreScheme(head, plaintextHost)
-    // An appliance that gets the caller's Host may still set cookies for its own name or address.
-    const appName = rewritten === undefined ? this.options.binding().plan.self.app?.tls?.serverName : undefined
-    if (appName !== undefined) restoreCookieDomains(head, appName, plaintextHost, this.isForeign)
-  }
-
-  private get isForeign(): boolean {
-    return this.caller?.peer !== ''
+    const asked = rewritten?.asked ?? plaintextHost
+    if (asked === undefined) return
+    const { app } = this.options.binding().plan.self
+    const isForeign = this.caller?.peer !== ''
+    if (rewritten !== undefined) restoreHost(head, rewritten.host, asked, isForeign)
+    else if (app?.tls) restoreCookieDomains(head, app.tls.serverName, asked, isForeign)
+    // Whatever Host it gets, an appliance may set cookies for its own address.
+    if (app) restoreCookieDomains(head, app.address, asked, false)
+    if (plaintextHost !== undefined) restoreScheme(head, plaintextHost)
   }
 
   reauthorize(): Refused | undefined {

@@ -50,7 +50,7 @@ const appNamed =
   ({ url, headers }, response) => {
     reached.add(`${app} ${url}`)
     response.setHeader('location', `https://${headers.host}/next`)
-    response.setHeader('set-cookie', 'session=1; Domain=localhost; Secure; HttpOnly')
+    response.setHeader('set-cookie', ['session=1; Domain=localhost; Secure; HttpOnly', 'box=2; Domain=127.0.0.1'])
     setTimeout(() => response.end(JSON.stringify({ app, ...headers })), url === '/slow' ? 17_000 : 0)
   }
 
@@ -237,7 +237,7 @@ await t.test('an https app gets its own Host, and is limited by path', async t =
   t.notMatch(JSON.stringify(json), 'hr.example', 'forwarding headers choose no other site')
   t.has(json, { app: 'tls', host: `localhost:${tlsApp}`, origin: `https://localhost:${tlsApp}`, 'x-forwarded-proto': 'https' })
   t.equal(headers.location, 'http://a.localhost/next', 'a redirect leads back to the port')
-  t.same(headers['set-cookie'], ['session=1; HttpOnly'], 'a cookie is valid at the port')
+  t.same(headers['set-cookie'], ['session=1; HttpOnly', 'box=2'], "cookies for the app's name and address are valid at the port")
   t.match(json, { 'x-forwarded-client-cert': /^(?!.*Cert=).*URI=/ }, 'a new app gets no certificates')
   t.equal((await call(wikiPort, '/admin')).status, 403)
   t.match(await share(`wiki --app https://localhost:${tlsApp}`), { code: 0, stdout: /^Already shared/ }, 'a repetition keeps the CA')

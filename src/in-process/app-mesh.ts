@@ -125,8 +125,10 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
 
   drain(): Promise<void> {
     const leave = async () => {
+      const { drainMs } = this.#settings
+      const leftMs = await this.#sidecar?.beginInboundDrain(drainMs)
       await this.#deregister()
-      await this.#sidecar?.leave(this.#settings.drainMs)
+      await this.#sidecar?.leave(leftMs ?? drainMs)
       completeWritesWhenSent()
     }
     return (this.#drained ??= whileAlive(leave()))

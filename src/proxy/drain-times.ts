@@ -11,7 +11,7 @@ export const drainTimes = {
   acceptFraction: 1 / 3,
   acceptMs: 5000,
   quietMs: 250,
-  /** The sidecar of a sole instance accepts for up to this fraction, while older connections delay its exit anyway. */
+  /** Ports whose clients have no other proxy accept for up to this fraction, while older connections delay the exit anyway. */
   soleAcceptFraction: 0.95,
   /**
    * Time limit for the old process in a hot restart. A gateway cannot ask the clients of forwarded connections to reconnect, so the limit
@@ -19,3 +19,8 @@ export const drainTimes = {
    */
   handOverMs: 600_000,
 } as const
+
+/** Returns what is left of the drain time, and at least the part that is reserved for the last calls. */
+export function drainTimeLeft(beganMs: number, limitMs: number): number {
+  return Math.max(beganMs + limitMs - performance.now(), limitMs * (1 - drainTimes.soleAcceptFraction))
+}

@@ -88,6 +88,19 @@ class MeshGateway extends ProxyBase implements RunningGateway {
     this.#gateway.drain({ hasStopped: this.sockets.stopped })
   }
 
+  override async beginDrain(limitMs: number): Promise<number> {
+    const leftMs = await super.beginDrain(limitMs)
+    // A peer that learned of the deregistration would not call the next gateway until its stream had reconnected.
+    this.leavesUnannounced = this.self?.isSoleInstance === true
+    if (this.leavesUnannounced) this.#gateway.closePeeringStreams()
+    return leftMs
+  }
+
+  /** Later connections count too, because a caller keeps a forwarded connection in its pool. */
+  override watchConnections(): () => boolean {
+    return () => this.connections.size('gateway') > 0
+  }
+
   protected override stopAccepting(stop: () => void, limitMs: number): Promise<void> {
     return super.stopAccepting(() => {
       stop()

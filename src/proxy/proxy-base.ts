@@ -2,7 +2,7 @@
  * Common parts of sidecars and gateways: the control-plane client, the admin server, readiness and shutdown. A proxy that stops without a
  * successor drains: it asks clients to leave and accepts new connections until they have. In a hot restart, the old proxy hands over: it
  * stops accepting at once, because its successor accepts on the same sockets. In both cases, open connections may finish until the time
- * limit.
+ * limit. No replacement can start before the exit, so a port whose clients have no other proxy accepts while older connections delay it.
  */
 import { MeshError, messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
@@ -12,7 +12,7 @@ import { startAdminServer, type AdminServer, type AdminSource } from './admin.ts
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { readyChannel } from '../lib/ready-channel.ts'
 import { whileAlive } from '../lib/while-alive.ts'
-import { drainTimes } from './drain-times.ts'
+import { drainTimeLeft, drainTimes } from './drain-times.ts'
 import { Control, type ControlOptions } from './control/control.ts'
 import type { Failure } from './control/snapshot-client.ts'
 import { ConnectionRegistry, type Door } from './io/connection-set.ts'
@@ -29,7 +29,7 @@ import { Recorder } from './telemetry/recorder.ts'
 
 /** How long `ready()` waits for an agent that does not respond. */
 const agentPatienceMs = 3000
-const readyPollMs = 25
+const pollMs = 25
 
 export interface ProxyOptions {
   /** Id of the registered proxy service, for example `web-sidecar-proxy`. */
@@ -69,6 +69,11 @@ export interface RunningProxy {
   readonly status: AdminSource
   /** Descriptors of the listening sockets by name, for a successor. */
   descriptors(): Map<string, number>
+  /**
+   * Call this before deregistering the proxy. A sole instance asks its clients to leave, and serves new ones until those have left or
+   * `limitMs` is nearly over. Any other proxy returns at once. Resolves with the time that is left for `drain`.
+   */
+  beginDrain(limitMs: number): Promise<number>
   /** Drains the proxy: asks clients to leave, stops accepting, and resolves when no connection is open or after `limitMs`. */
   drain(limitMs?: number): Promise<void>
   /**
@@ -80,7 +85,7 @@ export interface RunningProxy {
 }
 
 /** The interface of a proxy process, which runs either one proxy or all sidecars of a host. */
-export interface ProcessProxy extends Omit<RunningProxy, 'ready'> {
+export interface ProcessProxy extends Omit<RunningProxy, 'ready' | 'beginDrain'>, Partial<Pick<RunningProxy, 'beginDrain'>> {
   /**
    * Call it with true while the new process of a hot restart starts. No sidecar is added during that time, because the new process would
    * not inherit its sockets.
@@ -112,6 +117,12 @@ class Readiness {
   }
 }
 
+/** Resolves when `isWanted` returns false, or when only the end of the drain time is left, which is reserved for the last calls. */
+async function acceptWhile(isWanted: () => boolean, beganMs: number, limitMs: number): Promise<void> {
+  const endsMs = beganMs + limitMs * drainTimes.soleAcceptFraction
+  while (performance.now() < endsMs && isWanted()) await new Promise(resolve => setTimeout(resolve, pollMs))
+}
+
 export abstract class ProxyBase implements RunningProxy {
   protected readonly logger: Logger
   protected readonly metrics: ProxyMetrics
@@ -122,6 +133,9 @@ export abstract class ProxyBase implements RunningProxy {
   protected readonly quotaCounters: QuotaCounters
   protected readonly partners: PartnerLimits
   protected closed = false
+  /** True if the callers will not learn of the deregistration. The proxy then remains their sole instance, and does not wait for them to leave. */
+  protected leavesUnannounced = false
+  readonly #isShared: boolean
   readonly #admin: ProxyOptions['admin']
   readonly #report: TakeReport | undefined
   readonly #source: SocketSource | undefined
@@ -133,6 +147,7 @@ export abstract class ProxyBase implements RunningProxy {
   /** True once the proxy has reported its readiness to the agent, or that report has failed. */
   #announced = false
   #draining = false
+  #isProcessBusy: (() => boolean) | undefined
   #handedOver = false
   /** Error of the last plan, if it was not fully applied. */
   #planError: Failure | undefined
@@ -150,6 +165,7 @@ export abstract class ProxyBase implements RunningProxy {
     if (options.sockets) quotaHandover.add(options.proxyId, this.quotaCounters)
     this.#source = options.sockets
     this.#outlets = new MetricsOutlets({ read: () => this.status.metrics(), sockets: this.sockets, logger: this.logger })
+    this.#isShared = shared !== undefined
     this.#admin = options.admin
     this.#report = options.report
     this.#tapClient = new InternalClient(options.agent, { keepAlive: true })
@@ -176,6 +192,8 @@ export abstract class ProxyBase implements RunningProxy {
   /** Drains the connections that the connection registry cannot drain, such as the callers of a TLS server. */
   protected abstract startDrain(): void
   protected abstract closeServers(): void
+  /** Closes the port for callers, in a proxy that also has ports for its own app. */
+  protected closePublicPort?(): void
 
   get status(): AdminSource {
     return {
@@ -246,20 +264,48 @@ export abstract class ProxyBase implements RunningProxy {
     this.control.start()
   }
 
-  drain(limitMs: number = drainTimes.drainMs): Promise<void> {
+  async beginDrain(limitMs: number, doors?: readonly Door[]): Promise<number> {
+    if (!this.#isSole) return limitMs
+    const beganMs = performance.now()
+    this.#draining = true
+    this.connections.drain(doors)
+    this.startDrain()
+    const isBusy = this.watchConnections(doors)
+    await acceptWhile(() => this.#isSole && isBusy(), beganMs, limitMs)
+    return drainTimeLeft(beganMs, limitMs)
+  }
+
+  /** A shared process that exits passes `isProcessBusy`, which is true while a connection of any of its sidecars delays that. */
+  drain(limitMs: number = drainTimes.drainMs, isProcessBusy?: () => boolean): Promise<void> {
+    this.#isProcessBusy = isProcessBusy
     this.connections.drain()
     this.startDrain()
     return this.stopAccepting(() => this.sockets.stop(), limitMs)
+  }
+
+  /** Returns a test of whether connections still delay the exit. Later connections do not count, because they are asked to leave. */
+  watchConnections(doors?: readonly Door[]): () => boolean {
+    return this.connections.watchCurrent(doors)
+  }
+
+  get #isSole(): boolean {
+    return this.leavesUnannounced || this.self?.isSoleInstance === true
   }
 
   /** Calls `stop` once clients have left or the accept period is over, then waits for the connections that are still open. */
   protected async stopAccepting(stop: () => void, limitMs: number, doors?: readonly Door[]): Promise<void> {
     const beganMs = performance.now()
     this.#draining = true
-    const accepting = Math.min(limitMs * drainTimes.acceptFraction, drainTimes.acceptMs)
+    const accepting = this.leavesUnannounced ? 0 : Math.min(limitMs * drainTimes.acceptFraction, drainTimes.acceptMs)
     await this.connections.whenIdle({ limitMs: accepting, quietMs: drainTimes.quietMs, doors })
-    const soleEndsMs = beganMs + limitMs * drainTimes.soleAcceptFraction
-    await this.connections.whileCurrentAreOpen(() => this.self?.isSoleInstance === true && performance.now() < soleEndsMs, doors)
+    const isBusy = this.watchConnections(doors)
+    const isExitDelayed = () => isBusy() || this.#isProcessBusy?.() === true
+    await acceptWhile(() => this.#isSole && isExitDelayed(), beganMs, limitMs)
+    // The app has no other sidecar for its own calls. A sidecar that is removed from a running shared process has no app any more.
+    if (this.closePublicPort && !doors && (!this.#isShared || this.#isProcessBusy)) {
+      this.closePublicPort()
+      await acceptWhile(isExitDelayed, beganMs, limitMs)
+    }
     stop()
     await this.connections.whenIdle({ limitMs: beganMs + limitMs - performance.now(), doors })
     if (limitMs > 0 && !this.closed) this.#warnOfCutCallers()
@@ -329,7 +375,7 @@ export abstract class ProxyBase implements RunningProxy {
       const error = this.#serving ? undefined : this.#blockingError(sinceMs)
       if (error) throw error
       // This timer keeps the process alive for a program that only waits for `ready()`.
-      await new Promise(resolve => setTimeout(resolve, readyPollMs))
+      await new Promise(resolve => setTimeout(resolve, pollMs))
     }
     return this.#readiness.promise
   }

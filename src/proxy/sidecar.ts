@@ -44,6 +44,8 @@ export interface SidecarOptions extends ProxyOptions, NameListenerOptions {
 export interface RunningSidecar extends RunningProxy {
   /** The port of the inbound listener (`public`), of the `http proxy`, or of an upstream, by name. */
   port(name: string): number | undefined
+  /** Like `beginDrain`, before `drainInbound`. */
+  beginInboundDrain(limitMs: number): Promise<number>
   /** Asks callers to leave, and resolves when none is connected or after `limitMs`. The app can still make calls. */
   drainInbound(limitMs?: number): Promise<void>
   /** Returns the number of open inbound mTLS connections. */
@@ -192,6 +194,19 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     return this.#binding?.plan.self.app?.port || undefined
   }
 
+  /** Like `idle`, but does not wait for silent callers, such as a pool that has not noticed the app's exit. */
+  async flushed(limitMs: number): Promise<void> {
+    const { connections } = this
+    await Promise.all([
+      connections.whenIdle({ limitMs, doors: ['outbound'] }),
+      connections.whenSilent('inbound', { limitMs, quietMs: 2 * drainTimes.quietMs }),
+    ])
+  }
+
+  beginInboundDrain(limitMs: number): Promise<number> {
+    return this.beginDrain(limitMs, doorsToApp)
+  }
+
   drainInbound(limitMs: number = drainTimes.drainMs): Promise<void> {
     this.#inbound.drain()
     return this.drainOnly(doorsToApp, limitMs)
@@ -230,6 +245,10 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
 
   protected startDrain(): void {
     this.#inbound.drain()
+  }
+
+  protected override closePublicPort(): void {
+    this.#publicListener.close()
   }
 
   protected closeServers(): void {

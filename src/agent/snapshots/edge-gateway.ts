@@ -21,6 +21,7 @@ import { allRoutes, edgeSources } from '../catalog/entries/edge-sources.ts'
 import { addChain, addInPartition } from './chains.ts'
 import { consentOf } from './consent.ts'
 import { localityOf } from './endpoints.ts'
+import { isSoleInstance } from './endpoints.ts'
 import { envoySettingsOf } from './envoy-settings.ts'
 import { meshSettingsOf } from './mesh-settings.ts'
 import { recordingOf } from './recording.ts'
@@ -108,6 +109,7 @@ function selfOf(instance: CheckServiceNode, listeners: readonly EdgeListener[], 
     ...(dnsNames.length > 0 && { dnsNames }),
     protocol: 'tcp',
     listen: listenAddress(instance),
+    ...(isSoleInstance(instance, builder.read(tables.instances(service.service))) && { isSoleInstance: true }),
     lanNamesOnWan: false,
     expose: [],
     defaultAction: 'deny',

@@ -26,6 +26,13 @@ export function servingStatus({ node, checks }: Pick<CheckServiceNode, 'node' | 
   return aggregateStatus(checks.filter(each => !isOfLostAgent(each, Boolean(node.peerName))))
 }
 
+/** True if a gateway, or the app of a sidecar, is among `instances`, and all others are down. */
+export function isSoleInstance({ node, service }: CheckServiceNode, instances: readonly CheckServiceNode[]): boolean {
+  const id = service.proxy.destinationServiceId || service.id
+  const isOwn = (each: CheckServiceNode) => each.node.node === node.node && each.service.id === id
+  return instances.every(each => isOwn(each) || isDown(servingStatus(each))) && instances.some(isOwn)
+}
+
 type AddressOf = (instance: CheckServiceNode) => ServiceAddress
 
 /**

@@ -20,7 +20,7 @@ import { meshGatewayId } from '../../mesh/names/spiffe.ts'
 import { readChain } from '../catalog/entries/chains.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../catalog/name-owner.ts'
 import { addChain } from './chains.ts'
-import { allDown, lanEndpoints, wanEndpoints } from './endpoints.ts'
+import { allDown, isSoleInstance, lanEndpoints, wanEndpoints } from './endpoints.ts'
 import { exportableNames, gatewayExports, hasLiveConsumer, isLive, readExportsTo, addCalledName } from './exports.ts'
 import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { addReverse } from './reverse.ts'
@@ -97,6 +97,7 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     // A gateway drains only in maintenance mode, not when it is critical: it starts critical, until its own check has seen it listen, and
     // nothing else could take over.
     draining: aggregateStatus(instance.checks) === 'maintenance',
+    ...(builder.part(part => isSoleInstance(instance, part.read(context.tables.gateways()))) && { isSoleInstance: true }),
     maxInboundConnections: 0,
     ...(peerLimits && { peerLimits }),
     localConnectTimeoutMs: 5000,

@@ -23,7 +23,7 @@ import { captureSettings } from '../../mesh/plan/transparent.ts'
 import { unreachableBy } from '../catalog/name-owner.ts'
 import { withPending } from '../catalog/pending-changes.ts'
 import { consentOf } from './consent.ts'
-import { isDown, servingStatus } from './endpoints.ts'
+import { isDown, isSoleInstance, servingStatus } from './endpoints.ts'
 import { callersOf, sidecarExports, peerRoutesOf, addNamesPassedTo } from './exports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { ipv6PortsOfOthers } from './ipv6-ports.ts'
@@ -122,6 +122,7 @@ function sidecarSelf(
   const consumerExports = sidecarExports(service, builder, context)
   const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))
   const gatewayRestarts = inboundPeers.length + inboundPartitions.length === 0 ? [] : builder.read(tables.gatewayRestarts())
+  const hasFailover = Object.keys(builder.read(tables.configEntry('service-resolver', service))?.failover ?? {}).length > 0
   const mesh = builder.read(tables.configEntry('mesh', 'mesh'))
   const peerLimits = mesh?.peerLimits ? [...new Set(inboundPeers.flatMap(peer => limitOfPeer(mesh.peerLimits, peer) ?? []))] : []
   const localRequestTimeoutMs = timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs)
@@ -157,7 +158,7 @@ function sidecarSelf(
     ...(gatewayRestarts.length > 0 && { gatewayRestarts }),
     ...(consumerExports && { consumerExports }),
     draining: isDraining(instance, service, builder, tables),
-    ...(isSoleInstance(instance, builder.read(tables.instances(service))) && { isSoleInstance: true }),
+    ...(!hasFailover && isSoleInstance(instance, builder.read(tables.instances(service))) && { isSoleInstance: true }),
     maxInboundConnections: setting('max_inbound_connections', defaults?.maxInboundConnections) ?? 0,
     ...(defaults?.rateLimits && { rateLimits: defaults.rateLimits }),
     ...(peerLimits.length > 0 && { peerLimits }),
@@ -218,11 +219,6 @@ export function isDraining(
   const here = builder.read(tables.instances(service)).filter(each => each.node.node === proxy.node.node)
   const app = id ? here.find(each => each.service.id === id) : here[0]
   return isDown(servingStatus(app ?? proxy))
-}
-
-function isSoleInstance({ node, service }: CheckServiceNode, apps: readonly CheckServiceNode[]): boolean {
-  const isOwn = (app: CheckServiceNode) => app.node.node === node.node && app.service.id === service.proxy.destinationServiceId
-  return apps.every(app => isOwn(app) || isDown(servingStatus(app))) && apps.some(isOwn)
 }
 
 function intentionsOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): Intentions {

@@ -214,7 +214,8 @@ class Run {
       this.#say(
         'the program has left processes in the background. Their calls through its proxy settings will fail; to avoid that, end it with "wait"',
       )
-    await sidecar.idle(this.#flags.drainTime)
+    // After a signal, the callers have had their drain time, and the next instance is waiting for this exit.
+    await (this.#signal === undefined ? sidecar.idle(this.#flags.drainTime) : sidecar.flushed(this.#flags.drainTime))
     if (child.pid === undefined) this.#say(end.problem!)
     return end.code
   }
@@ -243,15 +244,17 @@ class Run {
     void this.#tellWhenServing(sidecar, over.signal)
     const first = await Promise.race([child.exited, this.#asked])
     over.abort()
+    const { drainTime } = this.#flags
+    const leftMs = typeof first === 'string' ? await Promise.race([sidecar.beginInboundDrain(drainTime), child.exited.then(() => 0)]) : 0
     await this.#deregister()
     if (typeof first === 'string') {
-      await Promise.race([sidecar.drainInbound(this.#flags.drainTime), child.exited])
+      await Promise.race([sidecar.drainInbound(leftMs), child.exited])
       // Close the remaining inbound connections. If no server is reachable, callers have not learned of the deregistration, and would keep
       // the program busy.
       await sidecar.endInbound(0)
       // On a terminal, the program has already received the keyboard's SIGINT, so send SIGTERM instead of a second one.
       child.forward(first === 'SIGINT' && process.stdin.isTTY ? 'SIGTERM' : first)
-    } else await sidecar.drainInbound(Math.min(refusingMs, this.#flags.drainTime))
+    } else await sidecar.drainInbound(Math.min(refusingMs, drainTime))
   }
 
   /** Resolves when the sidecar is serving. If it is not ready in time, prints why and keeps waiting, or throws for a client-only program. */

@@ -154,6 +154,8 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
       pidFile.remove()
       await proxy.close()
     }
+    let deregistered: Promise<void> | undefined
+    const deregister = async () => (deregistered ??= ownsRegistration && !replaced ? registration?.end() : undefined)
     let onStop!: () => void
     return {
       left: new Promise<void>(resolve => (onStop = resolve)),
@@ -162,13 +164,16 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
         successor?.cancel()
         void manager.stopping(flags.drainTime + endingMs)
         serving.abort()
-        // Deregister before draining, so that local and peered callers stop using this proxy first.
+        const isLast = ownsRegistration && !replaced
+        // Deregister before draining, so that local and peered callers stop using this proxy first, unless they have no other.
+        const leftMs = (isLast && registration ? await proxy.beginDrain?.(flags.drainTime) : undefined) ?? flags.drainTime
         if (!ownsRegistration) await registration?.handedOver?.()
-        else if (!replaced) await registration?.end()
-        if (ownsRegistration && !replaced) predecessors.stop()
-        await proxy.drain(flags.drainTime)
+        await deregister()
+        if (isLast) predecessors.stop()
+        await proxy.drain(leftMs)
         await close()
       },
+      abandon: deregister,
       // There is nothing to reload: a proxy logs to standard error, and gets its configuration from the agent.
       reload: () => Promise.resolve(),
       async replace() {

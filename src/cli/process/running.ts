@@ -2,11 +2,14 @@
  * Runs a command until it gets SIGTERM, SIGINT or SIGQUIT. A service also reloads its configuration on SIGHUP, and ignores SIGUSR1. Log
  * rotation may send SIGUSR1, on which Node would by default open its debugger.
  */
+import { setTimeout as delay } from 'node:timers/promises'
 import { endSignals } from './interruption.ts'
 
 export interface RunningCommand {
   /** Shuts down gracefully. `signal` is the signal that requested the shutdown, if any. */
   stop(signal?: NodeJS.Signals): Promise<void>
+  /** Called on a second signal. The process exits when this resolves, or after `abandonMs`. */
+  abandon?(): Promise<void>
   /** Resolves when the command ends for another reason than a signal. */
   left?: Promise<void>
   /** Called on SIGHUP. */
@@ -22,6 +25,8 @@ export interface RunOptions {
 
 type Leave = () => Promise<void>
 
+const abandonMs = 500
+
 /**
  * Starts the command and runs it until it ends. The first signal stops it gracefully, and a second signal exits at once. A signal during
  * start-up aborts the AbortSignal that `start` receives.
@@ -34,19 +39,19 @@ export async function untilSignal(
   const reloads = isService && process.platform !== 'win32'
   // Install the handlers before the start, so that a signal during the start is not lost.
   let first: NodeJS.Signals | undefined
+  let staying: RunningCommand | undefined
   const starting = new AbortController()
   const asked = new Promise<undefined>(resolve => {
     for (const signal of endSignals) {
       if (signal === 'SIGHUP' && reloads) continue
       process.on(signal, () => {
-        if (first !== undefined) process.exit(1)
+        if (first !== undefined) return void Promise.race([staying?.abandon?.(), delay(abandonMs)]).finally(() => process.exit(1))
         first = signal
         starting.abort()
         resolve(undefined)
       })
     }
   })
-  let staying: RunningCommand | undefined
   const replaced = reloads ? onServiceSignals(() => staying) : new Promise<Leave>(() => {})
   // This timer keeps the process alive, because all sockets and timers of the command may be unref'ed.
   const awake = setInterval(() => undefined, 2 ** 30)

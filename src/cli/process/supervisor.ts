@@ -16,6 +16,7 @@ import { startAdminServer, type AdminServer, type AdminSource } from '../../prox
 import { adminSocket, ListeningSockets, scopedName, type OpenSocket, type SocketSource } from '../../proxy/sockets/listening-sockets.ts'
 import { MetricsOutlets, metricsSocket } from '../../proxy/telemetry/metrics-outlets.ts'
 import type { OutletSettings } from '../../proxy/sockets/listening-sockets.ts'
+import { drainTimeLeft } from '../../proxy/drain-times.ts'
 import type { RunningProxy } from '../../proxy/proxy-base.ts'
 import type { UsageReport } from '../../proxy/sockets/siblings.ts'
 import { spawnSelf } from './successor.ts'
@@ -136,9 +137,15 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     for (const worker of this.#workers.values()) send(worker, { isRestarting })
   }
 
-  /** Drains the workers. There is no parameter for the drain time, because each worker reads it from its own flags. */
-  async drain(): Promise<void> {
-    await this.#end('drain')
+  async beginDrain(limitMs: number): Promise<number> {
+    const beganMs = performance.now()
+    this.#ending = 'drain'
+    await Promise.all([...this.#workers.values()].map(worker => this.#request(worker, id => ({ beginDrainMs: limitMs, id }), limitMs)))
+    return drainTimeLeft(beganMs, limitMs)
+  }
+
+  async drain(limitMs?: number): Promise<void> {
+    await this.#end('drain', limitMs)
   }
 
   async handOver(): Promise<void> {
@@ -160,15 +167,15 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     await this.#adminServer?.close()
   }
 
-  async #end(how: 'drain' | 'handOver'): Promise<void> {
+  async #end(how: 'drain' | 'handOver', drainMs?: number): Promise<void> {
     this.#ending = how
     const others = [...this.#workers.values()].filter(({ index }) => index !== 1)
-    for (const worker of others) send(worker, { end: how })
+    for (const worker of others) send(worker, { end: how, drainMs })
     // Stop the first worker last, because the others pass connections to it. The question is only a barrier: messages arrive in order, so
     // once the other workers have responded, the first worker has every connection that they passed on.
     await Promise.all(others.map(worker => this.#ask(worker, 'notReady', undefined)))
     const first = this.#workers.get(1)
-    if (first) send(first, { end: how })
+    if (first) send(first, { end: how, drainMs })
     while (this.#workers.size > 0) {
       await new Promise<void>(resolve => {
         this.#onExit = resolve
@@ -377,8 +384,12 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     }
   }
 
-  /** Sends a question to a worker. Resolves with undefined if the worker does not respond in time. */
   #ask(worker: Worker, question: Question, scope: string | undefined): Promise<unknown> {
+    return this.#request(worker, id => ({ question, id, scope }), supervisorLimits[this.#outlets.size > 1 ? 'sharedAnswerMs' : 'answerMs'])
+  }
+
+  /** Resolves with the worker's response, or with undefined if there is none in time. */
+  #request(worker: Worker, message: (id: number) => ToWorker, timeoutMs: number): Promise<unknown> {
     const id = (this.#lastId += 1)
     return new Promise(resolve => {
       const answer = (value: unknown) => {
@@ -386,9 +397,9 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
         worker.asked.delete(id)
         resolve(value)
       }
-      const timer = setTimeout(() => answer(undefined), supervisorLimits[this.#outlets.size > 1 ? 'sharedAnswerMs' : 'answerMs'])
+      const timer = setTimeout(() => answer(undefined), timeoutMs)
       worker.asked.set(id, answer)
-      send(worker, { question, id, scope })
+      send(worker, message(id))
     })
   }
 }

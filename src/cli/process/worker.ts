@@ -44,7 +44,8 @@ export type ToWorker =
   | { refusesCallers: boolean }
   | { isRestarting: boolean }
   | { usage: UsageReport }
-  | { end: 'drain' | 'handOver' }
+  | { beginDrainMs: number; id: number }
+  | { end: 'drain' | 'handOver'; drainMs?: number | undefined }
 
 export async function runWorker(
   start: (sockets: SocketSource, refusesCallers: () => boolean) => Promise<ProcessProxy>,
@@ -59,8 +60,8 @@ export async function runWorker(
   let onHandOver!: () => void
   const handOver = new Promise<void>(resolve => (onHandOver = resolve))
   const leave = new Promise<() => Promise<void> | undefined>(resolve => {
-    const drain = () => resolve(() => proxy?.drain(drainMs))
-    process.on('SIGTERM', drain)
+    const drain = (limitMs = drainMs) => resolve(() => proxy?.drain(limitMs))
+    process.on('SIGTERM', () => drain())
     // The supervisor has exited. Release the ports, so that a new supervisor can bind them.
     process.on('disconnect', () => resolve(() => proxy?.handOver(drainMs)))
     process.on('message', (message: ToWorker, handle: unknown) => {
@@ -69,11 +70,13 @@ export async function runWorker(
       else if ('usage' in message) sockets.siblings.onReport?.(message.usage)
       else if ('passed' in message) sockets.firstWorker?.onConnection?.(socketOfHandle(handle as Handle, message.client), message.passed)
       else if ('question' in message) void answer(proxy, message)
+      else if ('beginDrainMs' in message)
+        void Promise.resolve(proxy?.beginDrain?.(message.beginDrainMs)).then(value => send({ answers: message.id, value }))
       else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
       else if ('isRestarting' in message) {
         proxy?.setRestarting?.(message.isRestarting)
         quotaHandover.reportTo(message.isRestarting ? usage => send({ usage }) : undefined)
-      } else if (message.end === 'drain') drain()
+      } else if (message.end === 'drain') drain(message.drainMs)
       else onHandOver()
     })
   })

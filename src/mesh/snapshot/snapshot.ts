@@ -126,7 +126,7 @@ export const Self = z.object({
   refusesCallers: z.boolean().optional(),
   /** The instance is critical, in maintenance or deregistered: ask callers to reconnect elsewhere. */
   draining: z.boolean().default(false),
-  /** The service has no other healthy instance, so the callers of a stopping sidecar have nowhere else to go. */
+  /** The service or gateway has no other healthy instance and no failover, so the callers of a stopping proxy have nowhere else to go. */
   isSoleInstance: z.boolean().optional(),
   /** The registration was removed while the proxy followed the agent. Such a proxy drains. */
   deregistered: z.boolean().optional(),

@@ -95,6 +95,7 @@ type LookUp = (sni: string) => GatewayRoute | undefined
 
 /** A connection that is forwarded unchanged. */
 interface ForwardedConnection extends TunnelFacts {
+  client: Client
   lookUp: LookUp
   sni: string
   tunnel: Tunnel
@@ -145,6 +146,9 @@ export class Gateway {
   #plan: GatewayPlan | undefined
   #onListening = () => {}
   #hasStoppedAccepting = false
+  /** True during a drain without a successor. */
+  #isStopping = false
+  #closesPeeringStreams = false
   /**
    * The WAN address, if it is only advertised and not bound, as behind NAT. WAN callers then arrive at the LAN address, which uses the
    * route table `plan.shared`.
@@ -198,7 +202,23 @@ export class Gateway {
     this.#hasStoppedAccepting ||= how.hasStopped
     this.#terminator.drain()
     this.#guests.drain()
-    this.#reverse.drain(how)
+    // A peer that was asked to leave a sole gateway would have no session for its calls.
+    if (how.hasStopped || !this.#plan?.self.isSoleInstance) this.#reverse.drain(how)
+    this.#isStopping ||= !how.hasStopped
+    for (const connection of this.#forwarded) this.#releasePeeringStream(connection)
+  }
+
+  /** Closes the peering streams, also those that are opened later. */
+  closePeeringStreams(): void {
+    this.#closesPeeringStreams = true
+    for (const connection of this.#forwarded) this.#releasePeeringStream(connection)
+  }
+
+  /** A stop does not wait for a peering stream, because that never ends by itself, and resumes without loss. */
+  #releasePeeringStream({ scope, client, tunnel }: ForwardedConnection): void {
+    if (scope !== 'server' && scope !== 'peer-server') return
+    if (this.#closesPeeringStreams) tunnel.destroy()
+    else if (this.#isStopping) this.#clients.delete(client)
   }
 
   /**
@@ -443,6 +463,7 @@ export class Gateway {
     const tunnel = openTunnel(caller, server, { idleMs: this.#limits.tunnelIdleMs, pace, onClose })
     this.#quotas.verifyBy(server, now, client, () => this.#refuse(client, 'limit', sni))
     const connection: ForwardedConnection = {
+      client,
       lookUp,
       sni,
       scope: now.scope,
@@ -455,6 +476,7 @@ export class Gateway {
       isStillExported: false,
     }
     this.#forwarded.add(connection)
+    this.#releasePeeringStream(connection)
     if (tunnel.closed) onClose()
   }
 

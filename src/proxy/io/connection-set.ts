@@ -15,7 +15,7 @@ const pollMs = 25
 
 interface DoorState {
   /** The groups that have connections. */
-  readonly groups: Set<Pick<ConnectionSet, 'drain' | typeof Symbol.iterator>>
+  readonly groups: Set<Pick<ConnectionSet, 'drain' | 'has' | typeof Symbol.iterator>>
   size: number
   isDraining: boolean
 }
@@ -62,6 +62,10 @@ export class ConnectionSet<S extends ByteStream = ByteStream> {
     if (!this.#open.delete(socket)) return
     this.#door.size -= 1
     if (this.#open.size === 0) this.#door.groups.delete(this)
+  }
+
+  has(socket: S): boolean {
+    return this.#open.has(socket)
   }
 
   servedOf(socket: S): ServedConnection | undefined {
@@ -121,10 +125,22 @@ export class ConnectionRegistry {
     }
   }
 
-  /** Resolves when the connections that are open now have closed, or when `isWanted` returns false. */
-  async whileCurrentAreOpen(isWanted: () => boolean, doors: readonly Door[] = allDoors): Promise<void> {
-    const current = doors.flatMap(door => [...this.#doors[door].groups]).flatMap(group => Array.from(group))
-    while (isWanted() && current.some(([socket]) => !socket.destroyed)) await new Promise(resolve => setTimeout(resolve, pollMs))
+  /** Resolves when the connections of a door have sent nothing for `quietMs` and have nothing queued, or after `limitMs`. */
+  async whenSilent(door: Door, { limitMs, quietMs }: { limitMs: number; quietMs: number }): Promise<void> {
+    const sockets = () => [...this.#doors[door].groups].flatMap(group => Array.from(group, ([socket]) => socket))
+    const sent = () => sockets().reduce((sum, each) => sum + ((each as { bytesWritten?: number }).bytesWritten ?? 0), 0)
+    for (const endsMs = performance.now() + limitMs; this.size(door) > 0 && performance.now() < endsMs;) {
+      const before = sent()
+      await this.whenIdle({ limitMs: quietMs, doors: [door] })
+      if (sent() === before && sockets().every(each => each.writableLength === 0)) return
+    }
+  }
+
+  /** Returns a test of whether any connection that is open now is still open. */
+  watchCurrent(doors: readonly Door[] = allDoors): () => boolean {
+    const groups = doors.flatMap(door => [...this.#doors[door].groups])
+    const current = groups.flatMap(group => Array.from(group, ([socket]) => ({ group, socket })))
+    return () => current.some(({ group, socket }) => group.has(socket))
   }
 
   /** Resolves when no connection of these doors has been open for `quietMs`, or after `limitMs`. */

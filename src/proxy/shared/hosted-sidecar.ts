@@ -87,9 +87,9 @@ export class HostedSidecar {
     return (await this.sidecar?.status.notReady()) ?? [this.#problem]
   }
 
-  async stop(how: 'drain' | 'handOver', limitMs: number | undefined): Promise<void> {
+  async stop(how: 'drain' | 'handOver', limitMs: number | undefined, isProcessBusy?: () => boolean): Promise<void> {
     this.#isStopping = true
-    await this.sidecar?.[how](limitMs)
+    await this.sidecar?.[how](limitMs, isProcessBusy)
   }
 
   async close(): Promise<void> {

@@ -105,7 +105,8 @@ export class SharedSidecars implements ProcessProxy {
 
   drain(limitMs?: number): Promise<void> {
     this.#state = 'draining'
-    return this.#stopAll(each => each.stop('drain', limitMs))
+    const tests = [...this.#hosted.values(), ...this.#draining].flatMap(each => each.sidecar?.watchConnections() ?? [])
+    return this.#stopAll(each => each.stop('drain', limitMs, () => tests.some(isBusy => isBusy())))
   }
 
   handOver(limitMs?: number): Promise<void> {

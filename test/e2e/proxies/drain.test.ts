@@ -1,11 +1,12 @@
 // SIGTERM: a proxy reports not ready, asks callers to use other instances, still accepts connections for a time, lets open requests end, and exits within its
 // drain time. A second signal ends it at once.
+import { once } from 'node:events'
 import { Agent } from 'node:http'
 import { connect } from 'node:net'
 import t from 'tap'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, until, within, type Running } from '../../support/processes.ts'
-import { startTwoClusters } from '../../support/scenes/two-clusters.ts'
+import { exchange, startTwoClusters } from '../../support/scenes/two-clusters.ts'
 import { checkSpeed } from '../../support/speed.ts'
 
 /** Longer than the default, and long enough for the longest time in which a proxy still accepts connections. */
@@ -39,7 +40,7 @@ function slowRequest(port: number): { finish(): Promise<string> } {
 
 t.test('a sidecar that is asked to end', async t => {
   const flags = ['--drain-time', String(drainSeconds)]
-  const scene = await startTwoClusters({ proxyFlags: { web: flags, gateway: flags } })
+  const scene = await startTwoClusters({ proxyFlags: { web: flags, gateway: ['--drain-time', '1h', '--workers', '2'] } })
   t.teardown(() => scene.stop())
   const { east, west } = scene
   const admin = east.adminPort('web')
@@ -61,17 +62,20 @@ t.test('a sidecar that is asked to end', async t => {
   t.match([last.status, last.headers['connection']], [200, 'close'], 'a connection that is kept alive is told to go')
   const late = await call(scene.apiPort, '/')
   t.match([late.status, late.headers['connection']], [200, 'close'], 'a new one is still served')
+  t.match(
+    await within('the slow request is answered', slow.finish()),
+    /^HTTP\/1\.1 200 [^]*"body":"firstafter"/,
+    'a request that was under way is answered',
+  )
   await until('then it accepts no more', () =>
     call(scene.apiPort, '/').then(
       () => false,
       () => true,
     ),
   )
-  t.ok(performance.now() - beganMs > (drainSeconds * 1000) / 4, 'not before others had time to hear of it')
-  t.match(
-    await within('the slow request is answered', slow.finish()),
-    /^HTTP\/1\.1 200 [^]*"body":"firstafter"/,
-    'a request that was under way is answered',
+  t.ok(
+    performance.now() - beganMs > drainSeconds * 900,
+    'not while the idle connection delays its exit, because the app has no other sidecar',
   )
   const { code, afterMs } = await end
   t.equal(code, 0)
@@ -82,17 +86,24 @@ t.test('a sidecar that is asked to end', async t => {
     'an idle connection is closed only then',
   )
 
-  await t.test('a second signal ends it at once', async t => {
-    const tunnel = connect(scene.westGatewayPort, '127.0.0.1')
+  await t.test('a sole gateway serves while a connection delays its exit, and a second signal ends it at once', async t => {
+    await east.proxy('web', 'sidecar', '--for', 'web')
+    await until('a tunnel crosses', async () => (await exchange(scene.dbPort, 'x')) === 'Xbye')
+    const tunnel = connect(scene.dbPort, '127.0.0.1').on('error', () => {})
     t.teardown(() => tunnel.destroy())
-    await within('the gateway accepts', new Promise(resolve => tunnel.once('connect', resolve)))
+    tunnel.write('x')
+    await within('the tunnel is open', once(tunnel, 'data'))
+    const isRegistered = async () => (await west.api('GET', '/v1/agent/services')).text.includes('mesh-gateway')
     const gateway = west.proxies.get('gateway')!
     const end = ended(gateway)
     gateway.child.kill('SIGTERM')
-    await until('it is deregistered first', async () => !(await west.api('GET', '/v1/agent/services')).text.includes('mesh-gateway'))
+    await until('it drains', async () => (await call(west.adminPort('gateway'), '/ready')).text === 'NOT READY: draining\n')
+    t.equal((await call(scene.apiPort, '/')).status, 200, 'a new call passes')
+    t.ok(await isRegistered(), 'it is still registered')
     gateway.child.kill('SIGTERM')
     const { code, afterMs } = await end
     t.equal(code, 1, 'the drain was not completed')
+    t.notOk(await isRegistered(), 'it has deregistered')
     checkSpeed(t, 'it exits', afterMs, 2500)
   })
 })

@@ -4,7 +4,9 @@ import { once } from 'node:events'
 import { mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
+import { drainTimes } from '../../../src/proxy/drain-times.ts'
 import { onlyDeep } from '../../support/deep.ts'
 import { freePorts, isFree } from '../../support/free-ports.ts'
 import { call, ClusterProcess, isAlive, until } from '../../support/processes.ts'
@@ -114,7 +116,13 @@ for (const workers of [1, 2]) {
 
     await t.test('it starts from its cache, and leaves alone a sidecar that another process serves', async t => {
       const pid = cluster.pid('all')
+      const inFlight = call(job, '/hold')
+      await eventually(() => host.held.length === 1)
       process.kill(pid)
+      await delay(4 * drainTimes.quietMs)
+      t.equal((await call(web, '/')).status, 200, 'an idle sidecar serves while another one delays the exit')
+      host.held.pop()!.end('done')
+      await inFlight
       await eventually(() => !isAlive(pid))
       await host.deregister('blocked')
       const own = await cluster.proxy('next', 'sidecar', '--for', 'next')

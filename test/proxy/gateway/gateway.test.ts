@@ -325,6 +325,20 @@ t.test('a tunnel with requests may be silent after its endpoint has left, until 
   t.ok(performance.now() - began >= 590)
 })
 
+t.test('a stop does not wait for a peering stream', async t => {
+  const { gateway, route, dial, metrics } = await start(t)
+  const server = await endpoint(t)
+  await route({ [serverSni]: [endpointAt(server.port)], [apiSni]: [endpointAt(server.port)] })
+  const [stream, call] = [await dial(), await dial()]
+  stream.socket.write(await helloFor(serverSni))
+  call.socket.write(await helloFor(apiSni))
+  await until(() => server.sockets.filter(each => each.bytesRead > 0).length === 2)
+  gateway.drain()
+  t.equal(open(metrics), 1, 'only the call counts')
+  gateway.closePeeringStreams()
+  t.equal(await stream.end, 'ECONNRESET', 'a sole gateway closes the stream before it deregisters')
+})
+
 t.test("a peer's stream to our servers is not cut when they are no longer reached through here: it is told so on that stream", async t => {
   const { route, dial } = await start(t, { drainQuietMs: 150, drainLimitMs: 2000 })
   const server = await endpoint(t)

@@ -24,7 +24,7 @@ import type { Runner } from './runner.ts'
 import { demandStopped, inUseElsewhere, signal } from './supervised.ts'
 import { UserRunner } from './user-runner.ts'
 
-/** The proxies stop first, then the agent. Together they stay within the 10 s that container engines allow. */
+/** The sidecars stop first, then the gateway, then the agent. Both drains together stay within the 10 s that container engines allow. */
 const stopMs = { drain: 4000, gateway: 6000, sidecars: 6000, agent: 3000 }
 /** Variables that would lead a child to another agent, or let it speak to the supervisor's service manager. */
 const foreignVariable = /^(?:(?:ISTHMUS|CONSUL)_(?:HTTP_|CAPATH|CLIENT_|TLS_|PARTITION)|NOTIFY_SOCKET|LISTEN_)/
@@ -119,8 +119,8 @@ export class Foreground extends UserRunner implements Runner {
 
   async #stop(): Promise<void> {
     const host = this.#host
-    await Promise.all([this.#end('gateway'), this.#end('sidecars')])
-    await this.#end('agent')
+    // While a connection delays the exit of the sidecars, they still need the gateway for new calls.
+    for (const role of roles.toReversed()) await this.#end(role)
     const purges = this.#purges || host.read('purge') === processIdentity(process.pid)
     this.#names?.stop()
     if (this.#names) endNames(host.directory, purges ? 'remove' : 'close', text => this.#context.stderr.write(`Warning: ${text}\n`))

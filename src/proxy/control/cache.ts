@@ -16,6 +16,7 @@ import { withBriefLock } from '../../lib/host/brief-lock.ts'
 import { replaceFile, type ReplaceOptions, syncFileState } from '../../lib/host/replace-file.ts'
 import { buildName, dataFormat } from '../../lib/version.ts'
 import { changedResources, resourceKey } from '../../mesh/plan/plan.ts'
+import { hasSameAccess } from '../../mesh/snapshot/same-access.ts'
 import type { Resource } from '../../mesh/snapshot/snapshot.ts'
 import { decodeResource, ResourceLine } from '../../wire/snapshot-reader.ts'
 import { identityOf } from './leaf.ts'
@@ -92,6 +93,8 @@ export class ProxyCache {
   #identity: ProxyIdentity | undefined
   /** The snapshot whose write has failed. */
   #unsaved: { resources: ReadonlyMap<string, Resource>; revision: number; retryAtMs: number } | undefined
+  /** The revision of the snapshot that stays on disk in place of `#unsaved`, because it grants the same access. */
+  #equivalent: number | undefined
   /** The files whose last write has failed. */
   readonly #failing = new Set<string>()
   /** Why the cache may still have older rules. Undefined if it is up to date or deleted. */
@@ -117,9 +120,11 @@ export class ProxyCache {
     const isWritten = this.#writeRevision('snapshot', revision, encodeSnapshot(revision, this.#head(), resources.values()))
     this.#saved = isWritten ? { resources, revision, since: revision, changed: new Set() } : undefined
     this.#unsaved = isWritten ? undefined : { resources, revision, retryAtMs: performance.now() + retryMs }
-    // Delete the previous snapshot, because it may allow what is denied by now.
-    this.problem = isWritten ? undefined : this.#discard('snapshot')
-    if (!isWritten) this.#discard('endpoints')
+    this.#equivalent = isWritten ? undefined : this.#revisionWithAccessOf(resources)
+    // Delete a previous snapshot that may allow what is denied by now.
+    const isOutdated = !isWritten && this.#equivalent === undefined
+    this.problem = isOutdated ? this.#discard('snapshot') : undefined
+    if (isOutdated) this.#discard('endpoints')
     this.#mergeAtMs = Infinity
     // The directory may have been emptied.
     if (isWritten && this.#identity && !existsSync(this.#path('leaf'))) this.saveLeaf(this.#identity)
@@ -148,8 +153,9 @@ export class ProxyCache {
       this.#unsaved ??= this.#saved && { ...this.#saved, retryAtMs: Infinity }
       return 'stale'
     }
+    if (onDisk === undefined || onDisk === this.#equivalent) return 'current'
     // A revision that the agent has not reached may be from before a restore of its data.
-    return onDisk === undefined || (onDisk >= needed && onDisk <= agentRevision()) ? 'current' : 'pending'
+    return onDisk >= needed && onDisk <= agentRevision() ? 'current' : 'pending'
   }
 
   /**
@@ -172,6 +178,12 @@ export class ProxyCache {
     const saved = this.#saved
     if (saved?.changed.size && existsSync(this.#path('snapshot')) && this.#revisionOnDisk() <= saved.revision)
       this.saveResources(saved.resources, saved.revision)
+  }
+
+  #revisionWithAccessOf(resources: ReadonlyMap<string, Resource>): number | undefined {
+    const revision = revisionOfFile(this.#path('snapshot'))
+    const stored = this.loadResources()
+    return stored && hasSameAccess(stored.resources, resources) ? revision : undefined
   }
 
   #revisionOnDisk(): number {

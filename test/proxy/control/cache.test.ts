@@ -5,6 +5,8 @@ import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { smallSnapshotResources, ProxyCache } from '../../../src/proxy/control/cache.ts'
+import { decodeResource } from '../../../src/wire/snapshot-reader.ts'
+import { endpointAt, sidecarSelf } from '../../support/scenes/proxy-scene.ts'
 
 function saved(t: Test) {
   const dir = join(t.testdir(), 'cache')
@@ -21,13 +23,23 @@ t.test('an altered snapshot is ignored', t => {
   t.end()
 })
 
-t.test('a snapshot that cannot be replaced is removed', t => {
+t.test('a snapshot that cannot be replaced stays until access changes', async t => {
   const { cache, path } = saved(t)
-  const obstacle = `${path}.${process.pid}.new`
-  mkdirSync(obstacle)
-  cache.saveResources(new Map(), 5)
-  t.equal(cache.loadResources(), undefined)
-  t.end()
+  const snapshot = (self: object, endpoints: unknown[]) =>
+    new Map<string, Resource>([
+      [
+        'self/web',
+        decodeResource({ kind: 'self', name: 'web', version: '1', value: { ...sidecarSelf('west', 'web', 'tcp', 1), ...self } })!,
+      ],
+      ['endpoints/api', decodeResource({ kind: 'endpoints', name: 'api', version: '1', value: { endpoints } })!],
+    ])
+  cache.saveResources(snapshot({ inboundPeers: ['acme'] }, []), 5)
+  mkdirSync(`${path}.${process.pid}.new`)
+  cache.saveResources(snapshot({ inboundPeers: ['acme'], draining: true }, [endpointAt(1)]), 6)
+  t.equal(cache.loadResources()?.revision, 5, 'health and endpoints are no change of access')
+  t.equal(await cache.settle(() => 6), 'current', 'nor do they hold up a confirmation')
+  cache.saveResources(snapshot({ inboundPeers: [] }, []), 7)
+  t.equal(cache.loadResources(), undefined, 'a revocation removes it')
 })
 
 /** Returns a large snapshot. Its first `changed` lists of endpoints have `version`. */

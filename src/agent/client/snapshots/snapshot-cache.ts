@@ -14,7 +14,8 @@ import type { Logger } from '../../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
 import { replaceSecretFile, syncFileState } from '../../../lib/host/replace-file.ts'
 import { nextSlice } from '../../../lib/time/slices.ts'
-import { lengthOf, syncText, textReader, type SnapshotText } from './snapshot-lines.ts'
+import { hasSameAccess } from '../../../mesh/snapshot/same-access.ts'
+import { lengthOf, syncText, textReader, valuesOf, type SnapshotText } from './snapshot-lines.ts'
 
 /** The proxy and the token that a snapshot was made for. */
 export interface SnapshotOwner {
@@ -69,7 +70,7 @@ export class SnapshotCache {
     this.#recent.set(this.#nameOf(owner), snapshot)
   }
 
-  /** Replaces the file as a whole, once the new one is on disk. Never fails: the snapshot stays in memory, and the outdated file is removed. */
+  /** Replaces the file as a whole, once the new one is on disk. Never fails: the snapshot stays in memory, and a file with other access is removed. */
   async write(owner: SnapshotOwner, snapshot: SnapshotText): Promise<void> {
     this.remember(owner, snapshot)
     const { directory } = this.#options
@@ -85,7 +86,8 @@ export class SnapshotCache {
       } catch (error) {
         this.#unwritten.add(path)
         this.#stale.set(path, messageOf(error))
-        await rm(path, { force: true })
+        const stored = await this.#readFile(path)
+        if (!stored || !hasSameAccess(valuesOf(stored), valuesOf(snapshot))) await rm(path, { force: true })
         await syncFileState(path)
         this.#stale.delete(path)
         throw error
@@ -161,7 +163,7 @@ export class SnapshotCache {
       if (!this.#isFailing)
         this.#options.logger.error(
           { path, error: messageOf(error) },
-          'cannot persist snapshots; after a restart of this agent its proxies need a server to start',
+          'cannot persist snapshots; after a restart of this agent its proxies may need a server to start',
         )
       this.#isFailing = true
     }

@@ -3,7 +3,7 @@
  * this agent drops nothing that a newer server sends to a newer proxy.
  */
 import type { SyncMarker } from '../../../mesh/snapshot/snapshot.ts'
-import { SnapshotReader, type SnapshotReaderOptions } from '../../../wire/snapshot-reader.ts'
+import { SnapshotReader, type ResourceLine, type SnapshotReaderOptions } from '../../../wire/snapshot-reader.ts'
 
 export interface SnapshotText {
   /** Resources by `kind/name`. The map is never modified. */
@@ -36,6 +36,16 @@ export function lengthOf(resources: ReadonlyMap<string, ResourceText>): number {
   let length = 0
   for (const { text } of resources.values()) length += text.length
   return length
+}
+
+/** Parses the lines, without dropping unknown fields. */
+export function valuesOf({ resources }: SnapshotText): Map<string, { kind: string; value: unknown }> {
+  return new Map(
+    Array.from(resources, ([key, { kind, text }]) => {
+      const { current, value } = JSON.parse(text) as ResourceLine
+      return [key, { kind, value: current ?? value }]
+    }),
+  )
 }
 
 /** Formats a `sync` line. In a cache file, it has only the revision. */

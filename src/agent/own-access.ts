@@ -10,7 +10,7 @@ import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Closing } from '../lib/closing.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import { OwnAgentFolder, systemAgentHome } from '../lib/host/own-agents.ts'
+import { openOwnAgentFolder, systemAgentHome } from '../lib/host/own-agents.ts'
 import { createFiles, replaceFile } from '../lib/host/replace-file.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
 import type { AclSettings } from '../mesh/acl/settings.ts'
@@ -111,7 +111,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
     const servedFile = config.tls.https.pair?.certFile
     const hostDirectory = config.dataDir && isHostOfUp(config.nodeMeta) ? dirname(config.dataDir) : undefined
     const description = { url, token, pair, servedFile, hostDirectory, ca: authoritiesOf(ca, caFile) }
-    const folder = new OwnAgentFolder(unitHome ?? parts.home ?? homedir(), description)
+    const folder = openOwnAgentFolder(unitHome ?? parts.home ?? homedir(), description)
     const roots = ca.onRootsChanged(() => folder.writeCa(authoritiesOf(ca, caFile)))
     closing.keep(roots)
     closing.keep(folder, each => each.remove())
@@ -129,7 +129,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
 /** Writes the CA file for other users and hosts, next to the management token. A failure, as on a full disk, does not stop the agent. */
 function writeSharedCa(path: string, pem: string, logger: Logger): void {
   try {
-    replaceFile(path, `${pem}\n`, 0o644)
+    if (!existsSync(path) || readFileSync(path, 'utf8') !== `${pem}\n`) replaceFile(path, `${pem}\n`, 0o644)
     // The certificate is public, whatever the umask is.
     chmodSync(path, 0o644)
   } catch (error) {

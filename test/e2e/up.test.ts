@@ -182,6 +182,9 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
 
   await t.test('down reports no success for a host that it cannot stop', async t => {
     for (const name of ['supervisor', 'control/socket']) rmSync(join(acme.directory, name))
+    // As if it ran in another container.
+    const lock = join(acme.directory, 'control/isthmus.lock')
+    writeFileSync(lock, readFileSync(lock, 'utf8').replace('pid:[', 'other:['))
     t.match(await acme.run('down --purge --yes'), refused(/is in use by process \d+, so calls may pass/))
     t.match((await acme.up()).log(), 'is in use by another "isthmus up"', 'and a second supervisor is refused')
     t.ok(existsSync(join(acme.directory, 'host.json')), 'the data stays')

@@ -5,14 +5,18 @@
  * The pid of a holder in another container cannot be checked, so its liveness socket (life-socket.ts) is probed. For a holder on another
  * machine, the heartbeat decides (the file's modification time). Where the start time of a process is unknown (not Linux), a live pid
  * counts as the holder: an operator can resolve a wrong refusal, but not a corrupted store.
+ *
+ * Locking needs no free space: a lock that ends is renamed to a spare file, which the next holder fills in place and renames back.
  */
 import { randomBytes } from 'node:crypto'
-import { linkSync, readFileSync, renameSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
+import { existsSync, linkSync, readFileSync, renameSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
 import os from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
+import { isDiskFull } from '../../lib/host/full-disk.ts'
+import { overwriteFile } from '../../lib/host/replace-file.ts'
 import { pidRealm, processExists, startOfProcess } from '../../lib/host/process-identity.ts'
 import { openLifeSocket, probeLifeSocket, removeDeadLifeSockets } from './life-socket.ts'
 
@@ -44,6 +48,7 @@ const endingMs = 1000
 /** Locks `dir`, which must exist. Throws `conflict` while a process (including this one) holds it. */
 export async function lockDataDir(dir: string, logger: Logger): Promise<DataDirLock> {
   const path = join(dir, 'isthmus.lock')
+  const spare = `${path}.spare`
   const describe = (_path: string, who: string) =>
     `data directory ${dir} is in use by ${who}; stop it or choose another data_dir (if it is not an isthmus agent, remove ${path})`
   const mine = newHolder()
@@ -51,7 +56,7 @@ export async function lockDataDir(dir: string, logger: Logger): Promise<DataDirL
   try {
     const text = JSON.stringify({ ...mine, lifeSocket: life?.file } satisfies Holder)
     for (let attempt = 0; attempt < attempts; attempt++) {
-      const step = tryLock(path, text)
+      const step = tryLock(path, text, spare)
       if (step.lock) {
         removeDeadLifeSockets(dir, mine.nonce)
         return { release: () => (step.lock.release(), life?.close()) }
@@ -60,7 +65,7 @@ export async function lockDataDir(dir: string, logger: Logger): Promise<DataDirL
       if (found === undefined) continue
       const holder = parse(found)
       if (holder && (await isAliveAnywhere(holder, { dir, path, logger }))) throw conflict(describe, path, holder)
-      takeAway(path, found)
+      takeAway(path, found, spare)
     }
     throw conflict(describe, path, undefined)
   } catch (error) {
@@ -75,6 +80,12 @@ export async function holderOfDataDir(dir: string): Promise<string | undefined> 
   const holder = parse(read(path) ?? '')
   if (!holder || (isOfThisRealm(holder) && holder.pid === process.pid)) return undefined
   return (await isAliveAnywhere(holder, { dir, path })) ? nameOf(holder) : undefined
+}
+
+/** Returns the ID of the process that holds the lock of `dir`, if it runs in this pid namespace. */
+export function pidOfHolder(dir: string): number | undefined {
+  const holder = parse(read(join(dir, 'isthmus.lock')) ?? '')
+  return holder && isOfThisRealm(holder) && isAlive(holder) ? holder.pid : undefined
 }
 
 type Describe = (path: string, who: string) => string
@@ -104,16 +115,60 @@ function newHolder(): Holder {
 }
 
 /** Returns the new lock, or the contents of the existing lock file. */
-function tryLock(path: string, text: string): { lock: DataDirLock; found?: undefined } | { lock?: undefined; found: string | undefined } {
+function tryLock(
+  path: string,
+  text: string,
+  spare?: string,
+): { lock: DataDirLock; found?: undefined } | { lock?: undefined; found: string | undefined } {
   try {
-    writeFileSync(path, text, { flag: 'wx', mode: 0o600 })
-    return { lock: keep(path, text) }
+    if (!spare || !lockWithSpare(path, text, spare)) writeFileSync(path, text, { flag: 'wx', mode: 0o600 })
+    return { lock: keep(path, text, spare) }
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException
-    if (code === 'ENOSPC')
-      throw new MeshError('unavailable', `cannot write ${path}: the disk is full (ENOSPC); free some space`, { cause: error })
+    if (isDiskFull(error))
+      throw new MeshError('unavailable', `cannot write ${path}: the disk is full (${code}); free some space`, { cause: error })
     if (code !== 'EEXIST') throw error
     return { found: read(path) }
+  }
+}
+
+/** Returns false if the lock exists, or if there is no usable spare file. The first rename gives that file to one process only. */
+function lockWithSpare(path: string, text: string, spare: string): boolean {
+  const own = privateName(path)
+  try {
+    renameSync(spare, own)
+    overwriteFile(own, text)
+    moveUnlessExists(own, path)
+    return true
+  } catch {
+    if (existsSync(own)) renameSync(own, spare)
+    return false
+  }
+}
+
+/** Throws EEXIST if `to` exists. */
+function moveUnlessExists(from: string, to: string): void {
+  try {
+    linkSync(from, to)
+  } catch (error) {
+    if (!isDiskFull(error)) throw error
+    // tmpfs counts a link as an inode. The name is free, and without an inode no other process can create it.
+    renameSync(from, to)
+  }
+  rmSync(from, { force: true })
+}
+
+function privateName(path: string): string {
+  return `${path}.${process.pid}.${randomBytes(4).toString('hex')}`
+}
+
+/** Removes a lock file. It becomes the spare file if it has content, and so a block on the disk. */
+function retire(path: string, text: string, spare: string | undefined): void {
+  try {
+    if (spare && text !== '') renameSync(path, spare)
+    else rmSync(path, { force: true })
+  } catch {
+    rmSync(path, { force: true })
   }
 }
 
@@ -121,7 +176,7 @@ function conflict(describe: Describe, path: string, holder: Holder | undefined):
   return new MeshError('conflict', describe(path, nameOf(holder)))
 }
 
-function keep(path: string, text: string): DataDirLock {
+function keep(path: string, text: string, spare: string | undefined): DataDirLock {
   const heartbeat = setInterval(() => {
     try {
       const now = new Date()
@@ -134,7 +189,7 @@ function keep(path: string, text: string): DataDirLock {
   return {
     release() {
       clearInterval(heartbeat)
-      if (read(path) === text) rmSync(path, { force: true })
+      if (read(path) === text) retire(path, text, spare)
     },
   }
 }
@@ -143,9 +198,9 @@ function keep(path: string, text: string): DataDirLock {
  * Removes a stale lock. Two starting processes may both have found it stale, and one may already hold a new lock. So this renames the file,
  * reads it again, and puts it back if its contents are not the stale ones (`judged`).
  */
-function takeAway(path: string, judged: string): void {
+function takeAway(path: string, judged: string, spare?: string): void {
   if (read(path) !== judged) return
-  const aside = `${path}.${process.pid}.${randomBytes(4).toString('hex')}`
+  const aside = privateName(path)
   try {
     renameSync(path, aside)
   } catch (error) {
@@ -154,7 +209,8 @@ function takeAway(path: string, judged: string): void {
     throw error
   }
   try {
-    if (read(aside) !== judged) linkSync(aside, path)
+    if (read(aside) === judged) retire(aside, judged, spare)
+    else moveUnlessExists(aside, path)
   } finally {
     rmSync(aside, { force: true })
   }

@@ -23,6 +23,7 @@ import { migrate } from './migrate.ts'
 import type { Migration } from './migration.ts'
 import { entryOf, rangeOf, type CheckedRecord } from './record.ts'
 import { metaKeys } from './rows.ts'
+import { Reserve } from './reserve.ts'
 import { StoreGuard } from './store-guard.ts'
 import {
   earlyFloor,
@@ -144,6 +145,7 @@ class EmbeddedStore implements Store {
   readonly #temporary: boolean
   readonly #lock: DataDirLock
   readonly #guard: StoreGuard
+  readonly #reserve: Reserve | undefined
   readonly #timers: NodeJS.Timeout[] = []
   readonly #hub: WatchHub
   readonly #leases: LeaseTable
@@ -202,6 +204,7 @@ class EmbeddedStore implements Store {
       },
     })
     if (this.#temporary) return
+    this.#reserve = new Reserve(environment, join(this.#dir, 'store', 'data.mdb'))
     this.#timers = [
       setInterval(() => this.#inspect(), inspectEveryMs).unref(),
       setInterval(() => void this.#scrub(), options.scrubEveryMs ?? hourMs).unref(),
@@ -374,12 +377,14 @@ class EmbeddedStore implements Store {
       return
     }
     try {
+      if (this.#reserve?.allowsWrite() === false) throw this.#guard.cannotWrite('No space left on device')
       written = await this.#transact(this.#write(jobs, owed))
     } catch (error) {
       await this.#refuse(jobs, error, this.#files?.afterWrite(undefined))
       return
     }
     const { group, outcomes, mayShow, commits } = written
+    this.#reserve?.refill()
     // The commit is in the open file, so watches must see it, even if it cannot be acknowledged.
     const lost = this.#files?.afterWrite(commits)
     this.#mayShow = mayShow

@@ -98,7 +98,7 @@ export async function runProxy(flags: ProxyFlags, job: ProxyJob): Promise<void> 
   const predecessors = new Predecessors(inherited)
   let quotas: Pick<typeof quotaHandover, 'reportTo' | 'receive'> = quotaHandover
   predecessors.onUsage = report => quotas.receive(report)
-  const pidFile = new PidFile(flags.pidFile)
+  const pidFile = new PidFile(flags.pidFile, logger)
   const manager = new ServiceManager(process.env, { logger, isSuccessor })
   const start = async () => {
     try {

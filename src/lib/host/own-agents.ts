@@ -1,16 +1,17 @@
 /**
  * Lets programs find the local agents of their user. While it runs, an agent with `secure = true` keeps a folder `~/.isthmus/PORT` with its
  * address, its CA and a management token. Only that user can read the folder. A folder of another user, or of an agent that no longer runs,
- * is ignored. Root also finds the agent that systemd runs.
+ * is ignored. Root also finds the agent that systemd runs. If the disk of the home directory is full, the folder is in /dev/shm.
  */
 import type { X509Certificate } from 'node:crypto'
-import { chmodSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
-import { join } from 'node:path'
+import { chmodSync, existsSync, lstatSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { join, resolve } from 'node:path'
 import { isLoopbackHost } from '../net/address.ts'
 import { tlsConnectionOptions, type ClientTls } from '../tls/client-tls.ts'
 import { nodeCrypto } from '../node-on-demand.ts'
 import { isIssuedBy } from '../tls/certificate-chain.ts'
 import { certificateBlocks } from '../tls/pem.ts'
+import { isDiskFull } from './full-disk.ts'
 import { pidRealm, processExists, startOfProcess } from './process-identity.ts'
 import { replaceFile } from './replace-file.ts'
 
@@ -39,12 +40,37 @@ interface Description extends Pick<OwnAgent, 'url' | 'pair' | 'servedFile' | 'ho
   start: string
 }
 
+type Access = Pick<OwnAgent, 'url' | 'pair' | 'servedFile' | 'hostDirectory'> & { ca: string; token: string }
+
+/** Creates an agent's folder. Throws if the home directory is not writable. */
+export function openOwnAgentFolder(home: string, agent: Access): OwnAgentFolder {
+  try {
+    return new OwnAgentFolder(home, agent)
+  } catch (error) {
+    if (!isDiskFull(error)) throw error
+    const spare = spareHomeOf(home)
+    if (!existsSync(spare)) mkdirSync(spare, { mode: 0o700 })
+    if (!isPrivateDirectory(spare)) throw error
+    return new OwnAgentFolder(spare, agent)
+  }
+}
+
+function spareHomeOf(home: string): string {
+  return `/dev/shm/isthmus-${process.getuid?.()}-${encodeURIComponent(resolve(home)).slice(-200)}`
+}
+
+/** Any user can create a name in /dev/shm. */
+function isPrivateDirectory(path: string): boolean {
+  if (!existsSync(path)) return false
+  const found = lstatSync(path)
+  return found.isDirectory() && found.uid === process.getuid?.() && (found.mode & 0o077) === 0
+}
+
 export class OwnAgentFolder {
   readonly #path: string
   readonly #description: string
 
-  /** Creates the folder. Throws if the home directory is not writable. */
-  constructor(home: string, agent: Pick<OwnAgent, 'url' | 'pair' | 'servedFile' | 'hostDirectory'> & { ca: string; token: string }) {
+  constructor(home: string, agent: Access) {
     this.#path = folderOf(home, Number(new URL(agent.url).port))
     mkdirSync(this.#path, { recursive: true, mode: 0o700 })
     for (const path of [join(home, '.isthmus'), this.#path]) chmodSync(path, 0o700)
@@ -101,7 +127,10 @@ export function ownAgents(home: string | undefined): OwnAgent[] {
 }
 
 function homesOf(home: string | undefined): string[] {
-  return [...(home ? [home] : []), ...(process.getuid?.() === 0 ? [systemAgentHome] : [])]
+  return [
+    ...(home ? [home, ...[spareHomeOf(home)].filter(isPrivateDirectory)] : []),
+    ...(process.getuid?.() === 0 ? [systemAgentHome] : []),
+  ]
 }
 
 /**

@@ -7,6 +7,7 @@ import {
   fchmodSync,
   fchownSync,
   fsyncSync,
+  ftruncateSync,
   openSync,
   readFileSync,
   realpathSync,
@@ -107,6 +108,17 @@ export function createFiles(files: readonly { path: string; content: string; mod
   } catch (error) {
     for (const path of made) rmSync(path, { force: true })
     throw naming(error, made.at(-1))
+  }
+}
+
+/** Writes an existing file in place. That is not atomic, but needs no free space while the text fits into the file's blocks. */
+export function overwriteFile(path: string, content: string | Uint8Array): void {
+  const file = openSync(path, 'r+')
+  try {
+    writeFileSync(file, content)
+    ftruncateSync(file, Buffer.byteLength(content))
+  } finally {
+    closeSync(file)
   }
 }
 

@@ -6,6 +6,7 @@ import { cpSync, readFileSync, rmSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import { openClusterStore } from '../../../src/agent/catalog/open-cluster-store.ts'
+import { reserveLimits } from '../../../src/agent/store/reserve.ts'
 import type { Op, Store } from '../../../src/agent/store/store.ts'
 import { messageOf } from '../../../src/lib/errors.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
@@ -47,6 +48,8 @@ async function contents(store: Store) {
   return { revision, entries, found: await Promise.all(entries.map(({ key }) => store.get(key))) }
 }
 
+// Corruptions of the unused reserve would be harmless.
+reserveLimits.bytes = 0
 const store = await open(original)
 const earlier: Buffer[] = []
 for (let stage = 0; stage < 6; stage += 1) {

@@ -67,7 +67,7 @@ t.test('a new key seals all records of a store in use, and the former one is not
 
   await (await open(dir)).close()
   t.notOk(readFileSync(join(dir, 'store', 'data.mdb')).includes(sealed), 'no page of the file holds what a former key has sealed')
-  t.same(readdirSync(dir).sort(), ['cluster-key', 'store', 'store-commits'])
+  t.same(readdirSync(dir).sort(), ['cluster-key', 'isthmus.lock.spare', 'store', 'store-commits'])
   writeKeyFile(file, [last])
   const again = await open(dir)
   t.same(await contents(again), records)

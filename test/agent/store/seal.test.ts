@@ -100,7 +100,7 @@ t.test('data of an earlier release are sealed at the first start, and no page of
     secrets.map(secret => filesWith(dir, secret)),
     secrets.map(() => []),
   )
-  t.same(readdirSync(dir).sort(), ['cluster-key', 'store', 'store-commits'])
+  t.same(readdirSync(dir).sort(), ['cluster-key', 'isthmus.lock.spare', 'store', 'store-commits'])
 })
 
 t.test('without the right key the start names the file and the ways out', async t => {
@@ -132,7 +132,7 @@ t.test('without the right key the start names the file and the ways out', async 
   const reset = await open(dir)
   t.same((await reset.list('')).entries.map(text), ['{"name":"a"}'], 'what the lost key sealed is given up')
   await reset.close()
-  t.same(readdirSync(dir).sort(), ['cluster-key', 'cluster-key.away', 'store', 'store-commits'])
+  t.same(readdirSync(dir).sort(), ['cluster-key', 'cluster-key.away', 'isthmus.lock.spare', 'store', 'store-commits'])
 })
 
 t.test('each class of keys is known to be secret or not', t => {

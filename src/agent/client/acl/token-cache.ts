@@ -4,14 +4,15 @@
  * their tokens may have been revoked.
  */
 import { createHmac } from 'node:crypto'
-import { readFileSync, rmSync } from 'node:fs'
+import { existsSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { dirname } from 'node:path'
 import * as z from 'zod'
-import { verifiedText, withChecksum } from '../../../lib/text/checked-json.ts'
+import { checksumLength, verifiedText, withChecksum } from '../../../lib/text/checked-json.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
-import { replaceSecretFile } from '../../../lib/host/replace-file.ts'
+import { isDiskFull } from '../../../lib/host/full-disk.ts'
+import { overwriteFile, replaceSecretFile } from '../../../lib/host/replace-file.ts'
 import { TokenRules } from '../../../wire/token-rules.ts'
 
 export interface CachedToken {
@@ -58,9 +59,9 @@ export class TokenCache {
     const [path, text] = [this.#path, this.#next!]
     this.#next = undefined
     try {
-      if (text === '[]') return rmSync(path, { force: true })
+      if (text === '[]' && !existsSync(path)) return
       makeDirectory(dirname(path))
-      await replaceSecretFile(path, withChecksum(text)).catch((error: unknown) => {
+      await store(path, text).catch((error: unknown) => {
         // The old file may contain a token that has since been revoked.
         rmSync(path, { force: true })
         throw error
@@ -75,6 +76,17 @@ export class TokenCache {
 
   #digestOf(secret: string): string {
     return createHmac('sha256', this.#key).update(secret).digest('hex')
+  }
+}
+
+/** On a full disk, writes in place, and pads the text so that the file keeps its blocks. The checksum reveals an incomplete write. */
+async function store(path: string, text: string): Promise<void> {
+  try {
+    await replaceSecretFile(path, withChecksum(text))
+  } catch (error) {
+    if (!isDiskFull(error) || !existsSync(path)) throw error
+    const padding = Math.max(0, statSync(path).size - checksumLength - Buffer.byteLength(text))
+    overwriteFile(path, withChecksum(text + ' '.repeat(padding)))
   }
 }
 

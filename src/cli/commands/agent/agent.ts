@@ -111,7 +111,7 @@ export function registerAgent(program: Command, context: CliContext): void {
       const { config, logger } = agent
       // Write the pid file only after the agent has opened its data. A second agent on the same data then fails before it can replace the
       // first agent's pid file.
-      const pidFile = new PidFile(flags.pidFile ?? (config.pidFile || undefined))
+      const pidFile = new PidFile(flags.pidFile ?? (config.pidFile || undefined), logger)
       try {
         pidFile.write()
       } catch (error) {

@@ -46,7 +46,6 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
       ok(`${client.address} responds, in the cluster ${summary.datacenter}`),
       ...partly,
       ...(summary.isCauses ? [] : [warning(earlierServerNote, 'upgrade it; on a host of "isthmus up", repeat that command')]),
-      ...(await checkOwnStore(client)),
       ...(await agentWarnings(client)),
       ...(await hostProblems(client, context)).map(({ Severity, Text, Advice }) =>
         (Severity === 'critical' ? failed : warning)(Text, Advice),
@@ -100,15 +99,6 @@ function checkGuests({ peers }: TrafficSummary, causes: Causes): Result[] {
 
 function orElse(results: Result[], text: string): Result[] {
   return results.length > 0 ? results : [ok(text)]
-}
-
-/**
- * Checks the agent's own store, because the servers' traffic summary does not cover a client agent's disk. Reports nothing if the token
- * lacks `agent:read`.
- */
-async function checkOwnStore(client: AgentClient): Promise<Result[]> {
-  const self = await client.json<{ Stats?: { store?: { problem: string } } }>('GET', '/v1/agent/self').catch(() => undefined)
-  return self?.Stats?.store ? [failed(self.Stats.store.problem)] : []
 }
 
 /** Reports nothing for an agent of an earlier release, or if the token lacks `agent:read`. */

@@ -10,6 +10,7 @@ import { lockDataDir, type DataDirLock } from '../../../agent/store/data-dir-loc
 import { createInterface } from 'node:readline'
 import { isatty } from 'node:tty'
 import { MeshError } from '../../../lib/errors.ts'
+import { isDiskFull } from '../../../lib/host/full-disk.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { silentLogger } from '../../../lib/log.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -87,7 +88,12 @@ export class Foreground extends UserRunner implements Runner {
   }
 
   install(): void {
-    this.#host.write('supervisor', processIdentity(process.pid), 0o644)
+    try {
+      this.#host.write('supervisor', processIdentity(process.pid), 0o644)
+    } catch (error) {
+      // The lock names this process, too.
+      if (!isDiskFull(error)) throw error
+    }
   }
 
   isRunning(role: Role): boolean {

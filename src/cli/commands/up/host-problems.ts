@@ -1,4 +1,4 @@
-/** The problems that `status` and `check` add to the agent's: those of the installation, of the next boot, of `--dns`, and of the file of `apply`. */
+/** The problems that `status` and `check` add to the agent's: those of a client agent's disk, of the installation, of the next boot, of `--dns`, and of the file of `apply`. */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { AgentClient } from '../../../api-client/client.ts'
@@ -18,7 +18,19 @@ import { bootObstacles, installedDirectory } from './systemd.ts'
 
 export async function hostProblems(client: AgentClient, context: CliContext, status?: Status): Promise<StatusProblem[]> {
   const host = hostOfClient(client, context)
-  return [...(host ? await installationProblems(host, client) : []), ...(await fileProblems(client, status))]
+  return [
+    ...(await ownStoreProblems(client)),
+    ...(host ? await installationProblems(host, client) : []),
+    ...(await fileProblems(client, status)),
+  ]
+}
+
+/** The servers do not know the state of a client agent's disk. Reports nothing if the token lacks `agent:read`. */
+async function ownStoreProblems(client: AgentClient): Promise<StatusProblem[]> {
+  const self = await client.json<{ Stats?: { store?: { problem: string } } }>('GET', '/v1/agent/self').catch(() => undefined)
+  const problem = self?.Stats?.store?.problem
+  if (problem === undefined) return []
+  return [localProblem('store-failing', `Writes fail at this host: ${problem}.`, 'Calls continue, but changes fail.', 'critical')]
 }
 
 async function installationProblems(host: Host, client: AgentClient): Promise<StatusProblem[]> {

@@ -7,7 +7,9 @@ import { isIPv4 } from 'node:net'
 import { dirname, join, resolve, relative } from 'node:path'
 import { namedFormat } from '../../../agent/config/files.ts'
 import { AgentClient } from '../../../api-client/client.ts'
+import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
+import { isDiskFull } from '../../../lib/host/full-disk.ts'
 import { findOwnAgent } from '../../../lib/host/own-agents.ts'
 import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { hostPort, isLoopbackHost, noAddress, type HostPort } from '../../../lib/net/address.ts'
@@ -148,7 +150,13 @@ export class Host {
   }
 
   save(): void {
-    this.write('host.json', asJson(this.settings), 0o644)
+    try {
+      this.write('host.json', asJson(this.settings), 0o644)
+    } catch (error) {
+      // A host must start on a full disk. Outdated digests only make the next `up` restart a process again.
+      const isSame = this.exists && isSameJson(this.settings, JSON.parse(this.read('host.json')), new Set(['applied']))
+      if (!isDiskFull(error) || !isSame) throw error
+    }
     this.write('agent.d/00-up.json', this.configuration('agent'), 0o644)
     this.write('gateway.json', this.configuration('gateway'), 0o644)
     for (const role of roles) this.makeDirectory(role, 0o700)

@@ -1,7 +1,7 @@
 /** Controls a host whose `isthmus up --foreground` runs in another process, and verifies that a host has stopped. */
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, realpathSync, statSync } from 'node:fs'
-import { holderOfDataDir } from '../../../agent/store/data-dir-lock.ts'
+import { holderOfDataDir, pidOfHolder } from '../../../agent/store/data-dir-lock.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { connectError, poll } from '../../poll.ts'
@@ -32,7 +32,7 @@ export abstract class Supervised extends UserRunner implements Runner {
   }
 
   get hasRoot(): boolean {
-    return this.supervisorHasRoot ?? statSync(this.host.path('supervisor')).uid === 0
+    return this.supervisorHasRoot ?? statSync(this.host.path(this.host.read('supervisor') ? 'supervisor' : 'control')).uid === 0
   }
 
   /** A supervisor that cannot be asked applies `--dns` only at its start. */
@@ -124,7 +124,7 @@ class BySignals extends Supervised {
   async stop(purges = false): Promise<void> {
     const { host } = this
     const pid = supervisorPid(host)
-    if (purges) host.write('purge', host.read('supervisor'), 0o600)
+    if (purges && pid) host.write('purge', processIdentity(pid), 0o600)
     signal(pid, 'SIGTERM')
     if (!(await poll(() => supervisorPid(host) === undefined))) throw new UserError(`Process ${pid} has not stopped. Kill it.`)
   }
@@ -132,8 +132,10 @@ class BySignals extends Supervised {
 
 function supervisorPid(host: Host): number | undefined {
   const text = host.read('supervisor')
-  const pid = Number.parseInt(text)
-  return text === processIdentity(pid) && / up .*-foreground\b/.test(commandLineOf(pid)) ? pid : undefined
+  const named = Number.parseInt(text)
+  // A supervisor that has started on a full disk has only its lock.
+  const pid = text === processIdentity(named) ? named : pidOfHolder(host.path('control'))
+  return pid && / up .*-foreground\b/.test(commandLineOf(pid)) ? pid : undefined
 }
 
 /** Compares the directory that the process names, because a copy of a running host's directory has the original's pid files. */

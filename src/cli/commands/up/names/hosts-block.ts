@@ -2,10 +2,10 @@
  * Maintains the block of `up --dns` in /etc/hosts. Each of its lines is tagged, so a line of somebody else is never changed, even if it lies
  * inside the block, or if an editor has lost one of the block's ends.
  */
-import { closeSync, ftruncateSync, openSync, readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { hostsLineTag } from '../../../../lib/dial/imported-names.ts'
-import { replaceFile } from '../../../../lib/host/replace-file.ts'
+import { overwriteFile, replaceFile } from '../../../../lib/host/replace-file.ts'
 import { decodeHostNames, type HostNameTable } from '../../../../wire/host-names.ts'
 
 export const hostsPath = '/etc/hosts'
@@ -74,19 +74,10 @@ export function writeHosts(former: string, text: string, path = hostsPath): void
 
 /** Never empties the file, and restores its former content if the disk is full. */
 function overwrite(path: string, former: Buffer, bytes: Buffer): void {
-  const write = (content: Buffer) => {
-    const file = openSync(path, 'r+')
-    try {
-      writeFileSync(file, content)
-      ftruncateSync(file, content.length)
-    } finally {
-      closeSync(file)
-    }
-  }
   try {
-    write(bytes)
+    overwriteFile(path, bytes)
   } catch (error) {
-    write(former)
+    overwriteFile(path, former)
     throw error
   }
 }

@@ -1,4 +1,7 @@
-/** The problems that `status` and `check` add to the agent's: those of a client agent's disk, of the installation, of the next boot, of `--dns`, and of the file of `apply`. */
+/**
+ * The problems that `status` and `check` add to the agent's: those of a client agent's disk, of the installation, of the next boot, of
+ * `--dns`, and of the file of `apply`.
+ */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { AgentClient } from '../../../api-client/client.ts'

@@ -46,6 +46,7 @@ const steps = new Map<string | undefined, string>([
 
 /** Advice for one case of a code, which Consul's fixed text identifies. */
 const narrowerSteps: readonly [FailureCode, text: string, step: string][] = [
+  ['needs-http', "Keep the app's scheme", '--replace discards the paths and methods of the callers that you name'],
   ['token-required', "'service:write'", 'create a token for the service with "isthmus acl token create --service-identity NAME"'],
   [
     'malformed-token',

@@ -167,6 +167,8 @@ export const TrafficReport = z.object({
     .optional(),
   /** Set if the app has answered all requests for one Host with a status that suggests that it does not accept this Host. */
   refusedHost: z.object({ host: name, status: count }).optional(),
+  /** True if an app that gets TLS or another Host from its sidecar has answered its last requests with 400. */
+  appRefusesAll: z.boolean().optional(),
   /** Sent by every mesh gateway of a release that serves guests. */
   guests: GuestsReport.optional(),
   /** The peers with which a mesh gateway has a usable reverse session. */

@@ -1,7 +1,8 @@
 /** Describes a shared app to the operator: its lines in a diff, and the warnings about its address. */
-import { hash } from 'node:crypto'
+import { hash, X509Certificate } from 'node:crypto'
 import { coversAddress } from '../../lib/dial/listeners.ts'
 import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
+import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
 import { type App, portLine, registeredTrust, shownAppUrl } from '../../mesh/catalog/managed-service.ts'
 import type { ProxyConfig } from '../../mesh/catalog/service.ts'
@@ -14,11 +15,17 @@ export function appLines(name: string, proxy: ProxyConfig, protocol: string): st
   const [{ ca, serverName }, source] = [registeredTrust(proxy), sourceAddressOf(proxy)]
   const lines = [
     shownAppUrl(proxy, protocol),
-    ca && `verified by its own CA or pin (digest ${hash('sha256', ca).slice(0, 12)})`,
+    ca && `verified by its own CA or pin (${shownCertificates(ca)})`,
     serverName && `verified as ${serverName}`,
     source && source !== hostSource && `dialled from ${source}`,
   ]
   return lines.filter(Boolean).map(line => `app ${name}: ${line}`)
+}
+
+function shownCertificates(pems: string): string {
+  const { length } = certificateBlocks(pems)
+  if (length === 1) return `fingerprint ${new X509Certificate(pems).fingerprint256}`
+  return `${length} certificates, digest ${hash('sha256', pems).slice(0, 12)}`
 }
 
 /** `local` lists the app's addresses on this host, and `host` is the Host that the app gets. */

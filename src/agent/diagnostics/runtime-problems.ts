@@ -88,7 +88,16 @@ function* ofReverseSessions(gateways: readonly ServiceRows[], { peerings }: Traf
   }
 }
 
-function* ofHost({ traffic: { service }, refusedHost }: ServiceRows, { tables }: TrafficScene, by: Authorizer): Generator<Found> {
+function* ofHost({ traffic: { service }, refusedHost, reports }: ServiceRows, { tables }: TrafficScene, by: Authorizer): Generator<Found> {
+  if (reports?.some(each => each.appRefusesAll))
+    return yield {
+      kind: 'host-rejected',
+      service,
+      destination: service,
+      text: `${service} has answered all of its last requests with 400, as an app does that refuses its Host header or demands a client certificate.`,
+      advice:
+        "The app's response names the cause. Set --host-header to a name that the app accepts, or let it accept this host without a certificate.",
+    }
   if (refusedHost === undefined) return
   const share = shareAgain(service, tables, by)
   const how = share ? `${share} --host-header localhost` : `set ${hostHeaderMeta} in the Meta of its service-defaults.`

@@ -1,6 +1,7 @@
 /** `isthmus share --app` and `isthmus remove-app`. The agent does the work (agent/apps/README.md). */
 import type { Command } from 'commander'
-import { readText } from '../../lib/host/user-input.ts'
+import { readFile, readStdin } from '../../lib/host/user-input.ts'
+import { decodeText } from '../../lib/text/text-file.ts'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
@@ -22,16 +23,19 @@ export async function appFields({ flags, args, context }: AgentCall<AppFlags>): 
   const { app, appCa, appServerName, sourceAddress } = flags
   if (app === undefined) {
     const given = { '--app-ca': appCa, '--app-server-name': appServerName, '--source-address': sourceAddress }
-    for (const [flag, value] of Object.entries(given)) if (value !== undefined) throw new UserError(`${flag} needs --app URL`)
+    for (const [flag, value] of Object.entries(given))
+      if (value !== undefined)
+        throw new UserError(`${flag} needs --app URL. For an app that is shared already, repeat the address that "isthmus status" shows.`)
     return undefined
   }
   const { url } = parseAppUrl(app)
-  const CA = appCa && certificatesOfFile(appCa, await readText(appCa, context))
+  const CA = appCa && certificatesOfFile(appCa, appCa === '-' ? await readStdin(context) : readFile(appCa))
   return { Name: args.join(), URL: url, CA, ServerName: appServerName, SourceAddress: sourceAddress }
 }
 
-export function certificatesOfFile(name: string, text: string): string {
-  const pem = certificateBlocks(text).join('\n')
+export function certificatesOfFile(name: string, bytes: Buffer): string {
+  const isDer = bytes[0] === 0x30 && bytes[1]! > 0x80
+  const pem = isDer ? '' : certificateBlocks(decodeText(bytes, name)).join('\n')
   if (!pem) throw new UserError(`${name} has no certificate in PEM. To convert one in DER: openssl x509 -inform der -in FILE`)
   if (pem.length > maxCaBytes)
     throw new UserError(`${name} has more than ${maxCaBytes / 1024} KiB of certificates. Give only the CA of the app.`)

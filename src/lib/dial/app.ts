@@ -15,7 +15,7 @@ export interface AppTarget extends PlainTarget {
   tls?: AppTls | undefined
 }
 
-interface AppTls {
+export interface AppTls {
   port: number
   serverName: string
   ca?: string | undefined

@@ -9,6 +9,7 @@ import { hostPort } from '../net/address.ts'
 import { visible } from '../text/escaped-text.ts'
 import { shellWord } from '../text/shell-word.ts'
 import { peerLeaf } from '../tls/peer-leaf.ts'
+import type { AppTls } from './app.ts'
 
 export const tlsFaults = {
   certificate: 'Its certificate is refused',
@@ -62,14 +63,17 @@ const repairs: [RegExp, string][] = [
 ]
 
 /** Returns the next step for the operator of an `https://` app; undefined if `fault` is not a TLS fault. */
-export function appTlsAdvice(fault: string, address: string, { port, serverName }: { port: number; serverName: string }) {
+export function appTlsAdvice(fault: string, address: string, { port, serverName, ca }: AppTls) {
   const at = hostPort(address, port)
   if (fault.startsWith(tlsFaults.clientCertificate))
-    return `A sidecar presents none. Let the app accept this host without one, or share it with --app tcp://${at}, so that the partner presents its own.`
+    return `A sidecar presents none. Let the app accept this host without one, or share it with --app tcp://${at}, so that the partner presents its own; paths and methods cannot be limited then.`
   if (fault.startsWith(tlsFaults.handshake))
     return `A sidecar needs TLS 1.2 or later, with current ciphers. Enable that in the app, or share it with --app tcp://${at}.`
   if (!fault.startsWith(tlsFaults.certificate)) return undefined
-  const repair = repairs.find(([reason]) => reason.test(fault))?.[1] ?? 'Share the app with its CA in --app-ca FILE'
+  const unknown = ca
+    ? 'It differs from the pinned or trusted certificates. If it was replaced on purpose, repeat the share with its CA in --app-ca FILE'
+    : 'Share the app with its CA in --app-ca FILE'
+  const repair = repairs.find(([reason]) => reason.test(fault))?.[1] ?? unknown
   const fetch = `openssl s_client -connect ${shellWord(at)} ${isIP(serverName) ? '-noservername' : `-servername ${shellWord(serverName)}`}`
   return `${repair}. Or pin this certificate with --app-ca app.pem, if the app's own console shows the same fingerprint. To save it: ${fetch} </dev/null | openssl x509 -fingerprint -sha256 | tee app.pem`
 }

@@ -66,7 +66,7 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   if (reason === 'app-unreachable' && isTlsError(detail))
     return {
       cause: `its sidecar cannot connect to the app by TLS ${code}`,
-      advice: "The sidecar's log has the reason. If the app's certificate is pinned, the sidecar must run this release.",
+      advice: "The sidecar's log has the reason. A sidecar of an earlier release also refuses a pinned certificate.",
     }
   if (reason === 'protocol-mismatch' && detail === detailMarks.tls)
     return {

@@ -19,6 +19,7 @@ export interface TrafficSample {
   transfers: Map<string, number>
   abandoned: Map<string, number>
   refusedHost: TrafficReport['refusedHost']
+  appRefusesAll: boolean
   unbound: readonly string[]
   remoteDenials: ProxyMetrics['remoteDenials']
   /** The index of the target in use, by chain and resolver. */
@@ -73,6 +74,7 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
     abandoned: new Map(metrics.abandoned),
     transfers: new Map(metrics.transfers),
     refusedHost: metrics.hostRefusals.recent,
+    appRefusesAll: metrics.hostRefusals.refusesAll,
     unbound: metrics.gauges.unbound(),
     remoteDenials,
     failovers,
@@ -87,7 +89,7 @@ export function countedBetween(
   before: TrafficSample,
   after: TrafficSample,
   plan: Plan | undefined,
-): Pick<TrafficReport, 'inbound' | 'callers' | 'upstreams' | 'unbound' | 'refusedHost' | 'denied' | 'deniedCallers'> {
+): Pick<TrafficReport, 'inbound' | 'callers' | 'upstreams' | 'unbound' | 'refusedHost' | 'appRefusesAll' | 'denied' | 'deniedCallers'> {
   const since = (name: string): CallCounts => {
     const cause = mainCause(after.failures.get(name), before.failures.get(name))
     const unanswered = (after.unanswered.get(name) ?? 0) - (before.unanswered.get(name) ?? 0)
@@ -133,6 +135,7 @@ export function countedBetween(
     upstreams: upstreams.slice(0, reportLimits.upstreams),
     ...(after.unbound.length > 0 && { unbound: after.unbound.slice(0, reportLimits.upstreams).map(namesOf) }),
     ...(after.refusedHost && { refusedHost: after.refusedHost }),
+    ...(after.appRefusesAll && { appRefusesAll: true }),
     denied: callers.reduce((sum, { count }) => sum + count, 0),
     deniedCallers: callers.slice(0, reportLimits.callers),
   }

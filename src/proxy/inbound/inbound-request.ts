@@ -130,7 +130,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
 
   private endAtApp(outcome: Outcome): void {
     const { record, options } = this
-    if (outcome.source === 'app') options.connection.recorder.noteAppStatus(this.rewritten?.asked ?? record.authority, outcome.status)
+    const asked = this.rewritten?.asked ?? this.plaintextHost
+    if (outcome.source === 'app') options.connection.recorder.noteAppStatus(asked ?? record.authority, outcome.status, asked !== undefined)
     else if (outcome.source !== 'downstream' && outcome.reason === 'timeout') record.cause = appTimeoutCause(this.attempts)
     else if (outcome.reason === 'remote connection failure') record.cause = options.dialer?.lastCause
     record.end(outcome)

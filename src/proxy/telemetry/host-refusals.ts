@@ -1,20 +1,25 @@
 /**
  * Detects an app that rejects unknown Host headers. The sidecar does not read bodies, so the evidence is that the app has refused every
- * request for one host name, with a status that such apps use.
+ * request for one host name, with a status that such apps use. Also detects an app that refuses the sidecar's own Host header or TLS
+ * connection, as nginx does without a client certificate: it answers several requests in a row with 400.
  */
 import { isIP } from 'node:net'
 import type { TrafficReport } from '../../wire/traffic-report.ts'
 import { isHostRefusal } from '../../mesh/match/host-rewrite.ts'
 
-const limits = { hosts: 64, nameLength: 256, reportedMs: 60_000 } as const
+const limits = { hosts: 64, nameLength: 256, reportedMs: 60_000, run: 5 } as const
 
 export class HostRefusals {
   readonly #accepted = new Set<string>()
   #lastAccepted = ''
   #refused: { host: string; status: number; atMs: number } | undefined
+  #runLength = 0
+  #runEndMs = 0
 
-  /** Records the Host that the caller sent and the status with which the app responded. */
-  note(host: string, status: number): void {
+  /** `host` is the Host that the caller sent. `isTranslated` is true if the sidecar has replaced it, or has added TLS. */
+  note(host: string, status: number, isTranslated: boolean): void {
+    this.#runLength = isTranslated && status === 400 ? this.#runLength + 1 : 0
+    if (this.#runLength > 0) this.#runEndMs = performance.now()
     if (host === this.#lastAccepted) return
     if (!isHostRefusal(status)) {
       if (this.#accepted.size < limits.hosts) this.#accepted.add(host.slice(0, limits.nameLength))
@@ -22,6 +27,10 @@ export class HostRefusals {
       if (this.#refused?.host === host) this.#refused = undefined
     } else if (this.#accepted.size < limits.hosts && !this.#accepted.has(host) && isName(host))
       this.#refused = { host, status, atMs: performance.now() }
+  }
+
+  get refusesAll(): boolean {
+    return this.#runLength >= limits.run && performance.now() - this.#runEndMs < limits.reportedMs
   }
 
   get recent(): TrafficReport['refusedHost'] {

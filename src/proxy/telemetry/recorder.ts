@@ -113,8 +113,8 @@ export class Recorder {
     transfers.set(upstream, (transfers.get(upstream) ?? 0) + 1)
   }
 
-  noteAppStatus(host: string, status: number): void {
-    this.#options.metrics.hostRefusals.note(host, status)
+  noteAppStatus(host: string, status: number, isTranslated: boolean): void {
+    this.#options.metrics.hostRefusals.note(host, status, isTranslated)
   }
 
   /** Returns the fields that describe a finished record in the proxy's own log. */

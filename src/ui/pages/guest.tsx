@@ -11,9 +11,9 @@ import type { Loaded } from '../live/feed.ts'
 import { useView } from '../live/views.ts'
 import { confirmDelete } from '../parts/dialog.tsx'
 import { Card, Empty, Show } from '../parts/page.tsx'
+import { PartnerProblems } from '../parts/partner.tsx'
 import { Notice } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
-import { Problems } from '../parts/traffic.tsx'
 import { UsageCard } from '../parts/usage.tsx'
 import { go } from '../route.ts'
 import { date, messageOf } from '../text.ts'
@@ -54,14 +54,9 @@ function useGuest({ name, modifyIndex }: Peering): Loaded<GuestView[]> {
 
 export function Guest(peering: Peering) {
   const { name } = peering
-  const problems = useView('traffic', { peer: name, causes: 'true' }).value?.Problems.filter(each => each.Peer === name) ?? []
   return (
     <>
-      {problems.length > 0 && (
-        <Card title="Problems and refusals">
-          <Problems problems={problems} />
-        </Card>
-      )}
+      <PartnerProblems name={name} title="Problems and refusals" />
       <SharesCard service="" peer={name} />
       <Show view={useGuest(peering)}>{([guest]) => guest && <Details {...guest} />}</Show>
       <UsageCard peer={name} />

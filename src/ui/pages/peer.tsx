@@ -6,10 +6,9 @@ import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { confirmDelete } from '../parts/dialog.tsx'
 import { Card, Empty, Facts, Page, Show } from '../parts/page.tsx'
-import { LastCall, PartnerState, usePartner } from '../parts/partner.tsx'
+import { LastCall, PartnerProblems, PartnerState, usePartner } from '../parts/partner.tsx'
 import { Notice, ServiceLink } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
-import { Problems } from '../parts/traffic.tsx'
 import { UsageCard } from '../parts/usage.tsx'
 import { go, href, type Route } from '../route.ts'
 import { date, duration } from '../text.ts'
@@ -89,7 +88,6 @@ function Actions(peering: Peering) {
 
 function Peer(peering: Peering) {
   const { name, warnings = [], streamStatus: stream, remote, peerId, peerServerAddresses, meta, ways } = peering
-  const problems = useView('traffic', { peer: name, causes: 'true' }).value?.Problems.filter(each => each.Peer === name) ?? []
   return (
     <>
       {usePartner(name)?.Expiries.map(({ What, At }) => (
@@ -100,11 +98,7 @@ function Peer(peering: Peering) {
       {warnings.map(warning => (
         <Notice tone="warn">{warning}</Notice>
       ))}
-      {problems.length > 0 && (
-        <Card title="Problems">
-          <Problems problems={problems} />
-        </Card>
-      )}
+      <PartnerProblems name={name} title="Problems" />
       <SharesCard service="" peer={name} />
       <CallersCard {...peering} />
       <UsageCard peer={name} />

@@ -1,8 +1,10 @@
-/** The state and the last call of a partner, from the data of `isthmus status`. */
+/** The state, the problems and the last call of a partner, from the data of `isthmus status`. */
 import { partnerStateOf, partnerStateTexts, type PartnerStatus } from '../../wire/status.ts'
 import { useView } from '../live/views.ts'
-import { label } from '../text.ts'
+import { isSame, label } from '../text.ts'
+import { Card } from './page.tsx'
 import { Status } from './status.tsx'
+import { Problems } from './traffic.tsx'
 
 /** Returns undefined while the view is loading, and if the token may not read it. */
 export function usePartner(name: string): PartnerStatus | undefined {
@@ -14,6 +16,19 @@ export function PartnerState({ partner, ...peering }: Parameters<typeof partnerS
   if (partner?.State === 'disconnected' && ['PENDING', 'ESTABLISHING'].includes(peering.state)) peering.state = 'FAILING'
   const state = partnerStateOf(peering)
   return state === 'guest' ? <span class="tag">Guest</span> : <Status of={peering.state}>{label(partnerStateTexts[state])}</Status>
+}
+
+/** Includes the problems of the services that are shared with the partner. */
+export function PartnerProblems({ name, title }: { name: string; title: string }) {
+  const shares = usePartner(name)?.Shares.filter(each => each.State === 'active') ?? []
+  const own = useView('traffic', { peer: name, causes: 'true' }).value?.Problems.filter(each => each.Peer === name) ?? []
+  const general = useView('traffic', { causes: 'true' }).value?.Problems.filter(each => each.Peer === '') ?? []
+  const problems = [...own, ...general.filter(({ Service }) => shares.some(each => isSame(each.Service, Service)))]
+  return problems.length === 0 ? null : (
+    <Card title={title}>
+      <Problems problems={problems} />
+    </Card>
+  )
 }
 
 export function LastCall({ at }: { at: string | undefined }) {

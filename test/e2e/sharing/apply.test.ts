@@ -35,6 +35,8 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
   await acme.up(...flags)
   const [first] = await shares()
   t.match(first, { Service: 'hook', State: 'active', RequestsPerSecond: 500 }, 'an app is shared before it has started')
+  await problem(/hook is critical/)
+  t.match(await acme.run(`apply ${file}`), { code: 0, stderr: /Warning: .*hook is critical/ }, 'an unchanged app that is down is named')
   await app.start()
   t.notMatch((await acme.run(`apply ${file}`)).stderr, 'differ', 'the stored terms are the listed ones')
   t.match(await vendor.must(`apply ${imports} --dry-run`), /leads to hook@acme.*Dry run/s)

@@ -1,5 +1,5 @@
 // Apps and imported ports at client agents: one of the vendor, whose cluster has ACLs, and one of acme. test/e2e/up.test.ts has them at servers.
-import { randomBytes } from 'node:crypto'
+import { randomBytes, X509Certificate } from 'node:crypto'
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { createServer, type RequestListener } from 'node:http'
@@ -49,6 +49,7 @@ const appNamed =
   (app: string): RequestListener =>
   ({ url, headers }, response) => {
     reached.add(`${app} ${url}`)
+    if (url === '/v1/refused') response.statusCode = 400
     response.setHeader('location', `https://${headers.host}/next`)
     response.setHeader('set-cookie', ['session=1; Domain=localhost; Secure; HttpOnly', 'box=2; Domain=127.0.0.1'])
     setTimeout(() => response.end(JSON.stringify({ app, ...headers })), url === '/slow' ? 17_000 : 0)
@@ -85,8 +86,12 @@ let slowCall: ReturnType<typeof call>
 await t.test('a refusal and a dry run leave nothing', async t => {
   const ssh = await listen(createTcpServer(socket => socket.resume().write('SSH-2.0-test\r\n')))
   const demanding = await listen(createTlsServer({ cert: factory.cert, key: factory.key, requestCert: true }))
+  const derFile = join(temporaryDirectory('apps'), 'app.cer')
+  writeFileSync(derFile, new X509Certificate(factory.cert).raw)
   const cases = {
     [`${oldApp} --path v1`]: /must begin with \//,
+    [`${oldApp} --path /ui,/api`]: /would be one path/,
+    [`https://localhost:${tlsApp} --app-ca ${derFile}`]: /-inform der/,
     [`${tlsApp}`]: /speaks TLS.*Write https:/,
     [`${ssh}`]: /speaks SSH.*Write ssh:/,
     [`https://localhost:${oldApp}`]: /without TLS.*Write http:/,
@@ -244,6 +249,12 @@ await t.test('an https app gets its own Host, and is limited by path', async t =
   t.match((await vendor.run('status')).stdout, new RegExp(`wiki +https://localhost:${tlsApp} +client +yes`))
 })
 
+await t.test('an https:// app that begins to answer 400 is reported, and tcp cannot replace it under paths', async t => {
+  for (let count = 0; count < 5; count++) await call(wikiPort, '/v1/refused')
+  await until('status reports it', async () => /wiki has answered all of its last requests/.test((await vendor.run('status')).stdout))
+  t.match(await share(`wiki --app tcp://localhost:${tlsApp}`), refused(/next: --replace discards/))
+})
+
 await t.test('an app at an address is verified under its server name, which a repetition keeps', async t => {
   const url = `https://127.0.0.1:${tlsApp}`
   t.match(await share(`wiki --app ${url} --app-ca ${caFile} --app-server-name localhost`), { code: 0, stdout: /verified as localhost/ })
@@ -275,12 +286,12 @@ await t.test('a pinned app that changes its certificate gets no call, and a remo
   present(replaced)
   await listen(tlsServer, tlsApp)
   await until('status says why', async () => (await status()).includes(replaced.fingerprint))
-  t.match(await status(), /certificate is refused.*\n.*pin this certificate/)
+  t.match(await status(), /certificate is refused.*\n.*differs from the pinned.*pin this certificate/)
   t.equal((await call(wikiPort, '/v1/secret')).status, 503)
   t.notOk(reached.has('tls /v1/secret'))
 
   t.notOk(session.destroyed, 'the connection to the pinned certificate is still open')
-  t.match(await pin(replacedFile!), { code: 0 })
+  t.match(await pin(replacedFile!), { code: 0, stdout: replaced.fingerprint })
   await until('the WebSocket is closed', async () => session.destroyed)
   await answers(wikiPort, 200, '/v1')
 

@@ -119,7 +119,7 @@ const shareItem = parsedBy(
   },
 )
 
-const readCaFile = (path: string) => ({ path, pems: certificatesOfFile(path, readFileSync(path, 'utf8')) })
+const readCaFile = (path: string) => ({ path, pems: certificatesOfFile(path, readFileSync(path)) })
 
 const appItem = (directory: string) =>
   parsedBy(

@@ -1,7 +1,7 @@
 // Two hosts of `isthmus up --foreground`, each on a loopback address of its own: mistakes, restarts and removal. docs/first-share.md has the
 // plain scenario, and scripts/systemd-hosts.sh runs it under systemd.
 import { once } from 'node:events'
-import { appendFileSync, chmodSync, cpSync, existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { appendFileSync, chmodSync, cpSync, existsSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { createServer, request as httpRequest, type IncomingMessage } from 'node:http'
 import { dirname, join } from 'node:path'
 import t from 'tap'
@@ -24,7 +24,9 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
   await once(server.listen(appPort, '127.0.0.1').unref(), 'listening')
   t.teardown(stopHosts)
   const app = `--app http://localhost:${appPort} --source-address 127.0.0.6`
-  const [vendor, acme] = [hostNamed('vendor'), hostNamed('acme')]
+  const link = join(temporaryDirectory('program'), 'isthmus.js')
+  symlinkSync(cliPath, link)
+  const [vendor, acme] = [hostNamed('vendor'), hostNamed('acme', link)]
   const file = join(temporaryDirectory('invitation'), 'acme.invite')
   const forged = (text: string, from: string | RegExp, to: string) =>
     encodeInvitation(btoa(atob(decodeInvitation(text).peeringToken).replace(from, to)), '2999-01-01T00:00:00Z')
@@ -196,6 +198,13 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     chmodSync(join(acme.directory, 'sidecars'), 0o2770)
     t.notMatch((await acme.up('--accept', file)).log(), 'invitation', 'the used invitation is ignored')
     await until('the call passes', async () => (await statusAt(port)) === 200)
+  })
+
+  await t.test('status warns if the supervisor could not start a process again', async t => {
+    t.notMatch(await acme.must('status'), 'is gone')
+    rmSync(link)
+    t.match(await acme.must('status'), `${link} is gone`)
+    symlinkSync(cliPath, link)
   })
 
   await t.test('revoking and removing', async t => {

@@ -14,7 +14,7 @@ const started: Running[] = []
 
 export const stopHosts = () => Promise.all(started.map(each => each.stop()))
 
-export function hostNamed(name: string) {
+export function hostNamed(name: string, program = cliPath) {
   const HOME = temporaryDirectory('up')
   const address = `127.${randomInt(1, 255)}.${randomInt(256)}.1`
   const directory = join(HOME, 'data')
@@ -37,7 +37,7 @@ export function hostNamed(name: string) {
     log: () => supervisor!.log(),
     stop: () => supervisor!.stop(),
     async up(...flags: string[]) {
-      const up = start(process.execPath, [cliPath, 'up', '--foreground', '--name', name, '--bind', address, ...flags], env)
+      const up = start(process.execPath, [program, 'up', '--foreground', '--name', name, '--bind', address, ...flags], env)
       started.push(up)
       if (!supervisor || supervisor.child.exitCode !== null || supervisor.child.signalCode !== null) supervisor = up
       await until(`${name} is up or has failed`, async () => up.log().includes('\nNext') || up.child.stderr!.closed, 120_000)

@@ -90,6 +90,7 @@ export class Foreground extends UserRunner implements Runner {
   install(): void {
     try {
       this.#host.write('supervisor', processIdentity(process.pid), 0o644)
+      this.#host.write('supervisor.paths', `${this.#node}\n${this.#program}\n`, 0o644)
     } catch (error) {
       // The lock names this process, too.
       if (!isDiskFull(error)) throw error

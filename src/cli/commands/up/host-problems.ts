@@ -50,6 +50,18 @@ async function installationProblems(host: Host, client: AgentClient): Promise<St
     add('upgrade-pending', `The installed release, ${buildName}, differs from the one that this host runs.`, `To apply it: ${up}`)
   const obstacles = isInstalled ? bootObstacles() : []
   if (obstacles.length > 0) add('boot-broken', `This host would not start again: ${obstacles.join('; ')}.`, `To repair it: ${up}`)
+  const gone = isInstalled
+    ? undefined
+    : host
+        .read('supervisor.paths')
+        .split('\n')
+        .find(path => path !== '' && !existsSync(path))
+  if (gone)
+    add(
+      'boot-broken',
+      `${gone} is gone, so a process of this host cannot start again.`,
+      'Stop "isthmus up --foreground", and start it again.',
+    )
   if (host.ownFiles().length > 0)
     await validateConfig([host.path('agent.d')]).catch((error: unknown) =>
       add(

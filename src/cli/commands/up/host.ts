@@ -85,6 +85,7 @@ const entries = [
   'authorities',
   'control',
   'supervisor',
+  'supervisor.paths',
   'purge',
   'host.json',
 ]

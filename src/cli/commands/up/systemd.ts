@@ -114,10 +114,7 @@ export class Systemd implements Runner {
       // A running process may delete a file meanwhile. A failure that matters shows when the unit starts.
       attempt('chown', '-hR', `${unitName(role)}:`, host.path(role), ...(role === 'agent' ? [] : [host.path(`${role}.token`)]))
     }
-    for (const path of host.ownFiles().filter(each => lstatSync(each).uid === 0 && (lstatSync(each).mode & 0o044) === 0)) {
-      run('chgrp', unitName('agent'), path)
-      chmodSync(path, 0o640)
-    }
+    for (const path of host.ownFiles()) openToAgent(path)
     const changed = roles.filter(role => unitText(role) !== this.#unit(role))
     for (const role of changed) writeUnit(role, this.#unit(role))
     if (this.#formerBackupDir !== host.settings.backupDir) giveBackups(this.#formerBackupDir, 'root')
@@ -210,6 +207,20 @@ function giveBackups(directory: string | undefined, user: string): void {
   if (!directory || !existsSync(directory)) return
   const names = ['.', ...readdirSync(directory).filter(name => name.endsWith('.snap'))]
   attempt('chown', '-h', `${user}:`, ...names.map(name => `${directory}/${name}`))
+}
+
+/** Lets the agent's group, and no further user, read an operator's file. A link may lead to a file of another program, which stays as it is. */
+function openToAgent(path: string): void {
+  const [uid, gid] = userOf('agent').split(':').slice(2, 4).map(Number)
+  const isReadable = () => spawnSync('test', ['-r', path], { uid, gid, env: toolEnvironment }).status === 0
+  if (isReadable()) return
+  const stats = lstatSync(path)
+  if (stats.isFile()) {
+    chmodSync(path, (stats.mode & 0o700) | 0o040)
+    run('chgrp', unitName('agent'), path)
+  }
+  if (!isReadable())
+    throw new UserError(`The user ${unitName('agent')} cannot read ${path}, so nothing was restarted. Put a copy in its place.`)
 }
 
 function attempt(program: string, ...args: string[]) {

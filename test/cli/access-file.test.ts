@@ -2,6 +2,7 @@
 import { readFileSync } from 'node:fs'
 import t from 'tap'
 import { parseAppUrl } from '../../src/mesh/catalog/app-url.ts'
+import { readSmallFile } from '../../src/lib/host/user-input.ts'
 import { parseAllDocuments } from 'yaml'
 import { parseAccessFile } from '../../src/cli/commands/apply/access-file.ts'
 import { readAccessFile } from '../../src/cli/commands/apply/apply.ts'
@@ -32,6 +33,15 @@ void t.test('a mistake is named with its line', async t => {
     [' /v1', '', /^f:6: path: write/],
     ['/v1', '[]', /^f:6: path: write at least one/],
     ['/v1', 'v1', /^f:5: .*must begin with \//],
+    ['/v1', '/v1, /v2', /^f:6: path: write several values as a list/],
+    ['/v1', '/v1\n          /v2', /^f:6: path: write several/],
+    ['[acme, globex]', 'acme globex', /^f:5: with: write several/],
+    ['/v1', '~', /^f:6: path: write a value/],
+    ['[acme, globex]', 'null', /^f:5: with: write a value/],
+    ['name: api', 'name: NULL', /^f:2: name: write a value/],
+    ['30d', '30 days', /^f:7: for: .*no space, such as 12h or 30d\.$/],
+    ['    shares:', '    app-ca: /dev/zero\n    shares:', /^f:4: app-ca: .*regular file/],
+    ['[acme, globex]', '&all [acme, *all]', /^f:5: with its aliases expanded/],
     ['30d', '30', /^f:7: for: .*with a unit/],
     ['for: 30d', 'path: /', /^f:7: .*unique/],
     ['globex', 'host@acme', /^f:2: .*listed twice/],
@@ -44,6 +54,19 @@ void t.test('a mistake is named with its line', async t => {
     [/.*/s, 'apps:', /^f:1: apps: write a list/],
   ]
   for (const [from, to, message] of mistakes) t.throws(() => parse(text.replace(from, to)), message, to)
+})
+
+void t.test('one anchor serves 1,000 customers, and the expansion is limited', async t => {
+  const shares = Array.from({ length: 1000 }, (_, at) => `{ <<: *terms, with: c${at} }`)
+  const [app] = parse(`apps: [{ name: api, app: 80, shares: [&terms { with: first, path: /v1 }, ${shares.join()}] }]`).apps
+  t.match(app!.shares[1000], { caller: 'host@c999', flags: '--path /v1' })
+  const levels = Array.from({ length: 11 }, (_, at) => `a${at + 1}: &a${at + 1} [${`*a${at},`.repeat(9)}]`)
+  t.throws(() => parse(['a0: &a0 [x]', ...levels].join('\n')), /^f:7: .*exceeds 4 MiB/)
+  t.throws(() => parse(`a: [&a x, ${'*a,'.repeat(5001)}]`), /at most 5000 aliases/)
+})
+
+void t.test('an invitation and a CA are read with a size limit', async t => {
+  t.throws(() => readSmallFile('/dev/zero'), /longer than the maximum of 1024 KiB/)
 })
 
 void t.test("the customer's two set-ups list the same", async t => {

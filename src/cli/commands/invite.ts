@@ -4,7 +4,9 @@ import { apiPath } from '../../api-client/api-path.ts'
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing, hasReason, responseOf, statusOf } from '../../api-client/errors.ts'
 import { messageOf, dialSteps } from '../../lib/errors.ts'
+import { readSmallFile, readStdin } from '../../lib/host/user-input.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
+import { decodeText } from '../../lib/text/text-file.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../lib/version.ts'
 import { decodeInvitation, invitationsPath, type Invitation, type InviteResult } from '../../wire/invitation.ts'
@@ -12,7 +14,7 @@ import { keyIdsOfBundle } from '../../wire/peer-keys.ts'
 import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
 import { type PartnerStatus, type Status, statusPath } from '../../wire/status.ts'
 import { printAccess } from '../access-report.ts'
-import { agentCommand, durationText, readTextValue, say } from '../command.ts'
+import { agentCommand, durationText, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { isMissing, printNotes } from '../known-names.ts'
 import { poll } from '../poll.ts'
@@ -74,7 +76,8 @@ function firewallText(invitation: string): string {
 }
 
 export async function readInvitation(file: string, context: CliContext): Promise<Invitation> {
-  return decodeInvitation(await readTextValue(file === '-' ? file : file.replace(/^@?/, '@'), 'the invitation', context))
+  const bytes = file === '-' ? await readStdin(context) : readSmallFile(file.replace(/^@/, ''))
+  return decodeInvitation(decodeText(bytes, 'the invitation'))
 }
 
 /** Establishes the peering, and returns the text to print. A failure leaves no new peering behind. */

@@ -1,6 +1,6 @@
 /** `isthmus share --app` and `isthmus remove-app`. The agent does the work (agent/apps/README.md). */
 import type { Command } from 'commander'
-import { readFile, readStdin } from '../../lib/host/user-input.ts'
+import { readSmallFile, readStdin } from '../../lib/host/user-input.ts'
 import { decodeText } from '../../lib/text/text-file.ts'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { UserError } from '../../lib/user-error.ts'
@@ -29,7 +29,7 @@ export async function appFields({ flags, args, context }: AgentCall<AppFlags>): 
     return undefined
   }
   const { url } = parseAppUrl(app)
-  const CA = appCa && certificatesOfFile(appCa, appCa === '-' ? await readStdin(context) : readFile(appCa))
+  const CA = appCa && certificatesOfFile(appCa, appCa === '-' ? await readStdin(context) : readSmallFile(appCa))
   return { Name: args.join(), URL: url, CA, ServerName: appServerName, SourceAddress: sourceAddress }
 }
 

@@ -4,6 +4,7 @@
  */
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
+import { readDuration } from '../../lib/duration.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -151,7 +152,8 @@ export function registerShare(program: Command, context: CliContext): void {
 }
 
 export function parseLifetime(text: string): string {
-  if (!/[smhd]$/.test(text)) throw new InvalidArgumentError('write a duration with a unit, such as 12h or 30d.')
+  if (!/[smhd]$/.test(text) || readDuration(text) === undefined)
+    throw new InvalidArgumentError('write a duration with a unit of s, m, h or d and no space, such as 12h or 30d.')
   return durationText(text)
 }
 

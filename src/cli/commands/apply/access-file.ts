@@ -1,5 +1,5 @@
 /** Reads and validates the file of `isthmus apply`. It asks no agent, so an invalid file changes nothing. */
-import { readFileSync } from 'node:fs'
+import { statSync } from 'node:fs'
 import { readFile, stat } from 'node:fs/promises'
 import { METHODS } from 'node:http'
 import { isIP } from 'node:net'
@@ -10,6 +10,7 @@ import { demandAppName } from '../../../agent/apps/resolve-app.ts'
 import { callerOf, readShareRequest } from '../../../agent/sharing/share-request.ts'
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { messageOf } from '../../../lib/errors.ts'
+import { readSmallFile } from '../../../lib/host/user-input.ts'
 import { hostPort } from '../../../lib/net/address.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
@@ -27,6 +28,7 @@ import { isBarePeer } from '../share-callers.ts'
 import { parseLifetime } from '../share.ts'
 import { parseRate, quotaOf } from '../../quota-flags.ts'
 import { PortRequest } from '../../../wire/apps.ts'
+import { valuesOf } from './yaml-values.ts'
 
 export interface ListedShare {
   /** As `SERVICE@PEER`. */
@@ -83,7 +85,13 @@ const listOf = <Item>(item: z.ZodType<Item>) => z.array(item, 'write a list, or 
 const text = z.string('write one value').min(1, 'write a value')
 // An empty list of paths would allow every request.
 const texts = z.preprocess(value => [value].flat(), z.array(text).min(1, 'write at least one value').max(50, 'write at most 50 values'))
-const words = texts.transform(all => commaSeparated(all.join())).refine(all => all.length > 0, 'write a value')
+const listAdvice = 'write several values as a list, such as [a, b]'
+const words = texts
+  .transform(all => commaSeparated(all.join()))
+  .refine(all => all.length > 0, 'write a value')
+  .refine(all => !all.some(each => /[\s;]/.test(each)), listAdvice)
+// A path may contain these characters, and splitting it would widen a share that an earlier release has applied.
+const paths = texts.refine(all => !all.some(each => /[,;\s]\//.test(each)), listAdvice)
 const validFor = (parse: (value: string) => unknown) => parsedBy(text, value => (parse(value), value))
 
 export function asFlags(values: Record<string, string | number | string[] | undefined>): string {
@@ -95,7 +103,7 @@ export function asFlags(values: Record<string, string | number | string[] | unde
 const shareItem = parsedBy(
   mapping({
     with: words,
-    path: texts.exactOptional(),
+    path: paths.exactOptional(),
     method: words.exactOptional(),
     for: validFor(parseLifetime).exactOptional(),
     rate: validFor(parseRate).exactOptional(),
@@ -119,14 +127,20 @@ const shareItem = parsedBy(
   },
 )
 
-const readCaFile = (path: string) => ({ path, pems: certificatesOfFile(path, readFileSync(path)) })
+/** `known` has the certificates of the files that other apps have named. */
+function readCaFile(path: string, known: Map<string, string>) {
+  // Opening a named pipe would block the agent.
+  if (!statSync(path).isFile()) throw new UserError(`${path} must be a regular file`)
+  if (!known.has(path)) known.set(path, certificatesOfFile(path, readSmallFile(path)))
+  return { path, pems: known.get(path)! }
+}
 
-const appItem = (directory: string) =>
+const appItem = (directory: string, caFiles = new Map<string, string>()) =>
   parsedBy(
     mapping({
       name: text,
       app: parsedBy(text, url => parseAppUrl(url, { isLenient: true })),
-      'app-ca': parsedBy(text, name => readCaFile(resolve(directory, name))).optional(),
+      'app-ca': parsedBy(text, name => readCaFile(resolve(directory, name), caFiles)).optional(),
       'app-server-name': parsedBy(text, parseServerName).optional(),
       'host-header': text.refine(isHostHeader, 'write HOST or HOST:PORT').optional(),
       'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
@@ -186,19 +200,14 @@ export async function readAccessText(path: string): Promise<string> {
 
 /** Throws an error that names the line of the first mistake. */
 export function parseAccessFile(source: string, path: string): AccessFile {
-  const { LineCounter, parseDocument, isMap, isNode, visit } = loadYaml()
+  const { LineCounter, parseDocument, isMap, isNode } = loadYaml()
   const lineCounter = new LineCounter()
   // Every value is read as text, as that of a flag is, so quotes make no difference.
-  const document = parseDocument(source, { schema: 'failsafe', merge: true, lineCounter, prettyErrors: false })
+  const document = parseDocument(source, { schema: 'failsafe', merge: true, uniqueKeys: false, lineCounter, prettyErrors: false })
   const mistake = (offset: number, message: string) => new UserError(visible(`${path}:${lineCounter.linePos(offset).line}: ${message}`))
   const [error] = document.errors
   if (error) throw mistake(error.pos[0], error.code === 'MULTIPLE_DOCS' ? 'write one document, without this "---"' : error.message)
-  visit(document, {
-    Alias(_, alias) {
-      if (!alias.resolve(document)) throw mistake(alias.range![0], 'put quotes around a value that begins with *')
-    },
-  })
-  const value: unknown = document.toJS()
+  const value = valuesOf(document, mistake)
   if (Object.keys(value ?? {}).length === 0) throw new UserError(`${path} is empty. To withdraw all that it has listed, write: apps: []`)
   const parsed = mapping({
     apps: parsedBy(listOf(appItem(dirname(path))), apps => demandDistinct(apps, each => each.name)).default([]),

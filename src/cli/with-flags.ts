@@ -3,7 +3,7 @@
 /** The commands that advice means for the same agent. Others, such as `check` and `services`, are advised for other clusters and hosts. */
 const commands = [
   'sidecar|gateway|share|unshare|remove-app|import|unimport|evict|force-leave|members|audit|invite(?= [a-z\\d])|accept',
-  'peering (?:read|establish|offboard|forget-copy|generate-token(?= --name))',
+  'peering (?:read|establish|offboard|update|forget-copy|generate-token(?= --name))',
   '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot|operator key) [a-z-]+',
   'intention create|acl (?:mode|report|set-agent-token)|(?<=See why: isthmus )why',
 ]

@@ -5,6 +5,7 @@
 import * as z from 'zod'
 import { MeshError } from '../lib/errors.ts'
 import { duration } from '../lib/shape.ts'
+import { asPeerName } from '../mesh/peering/partner-meta.ts'
 import { decodeToken, type PeeringToken } from '../mesh/peering/peering-token.ts'
 import type { AccessReport } from './access-report.ts'
 
@@ -19,6 +20,12 @@ export const InviteRequest = z.object({
   /** Like `renew`, and also ends the present peering and refuses its keys. That is the default after a copy was reported. */
   newKeys: z.boolean().optional(),
 })
+
+/** PUT PartnerUpdate, followed by the partner's name. */
+export const partnersPath = '/v1/isthmus/partners/'
+
+/** An absent field stays as it is, and an empty one is removed. */
+export const PartnerUpdate = z.object({ note: z.string().max(200).optional(), callsItself: z.string().max(64).optional() })
 
 export interface InviteResult {
   /** The text to send to the partner. It is a secret. */
@@ -37,6 +44,8 @@ export interface InviteResult {
 export interface Invitation {
   /** The inviter's datacenter, spelled as a peer name. */
   inviter: string
+  /** The inviter's name for the partner. Earlier releases do not state it. */
+  invitee: string | undefined
   expiresAt: string
   /** The `PeeringToken` for POST /v1/peering/establish. */
   peeringToken: string
@@ -49,9 +58,10 @@ const maxRefusedKeys = 8
 
 const [begin, end] = ['BEGIN ISTHMUS INVITATION', 'END ISTHMUS INVITATION']
 
-export function encodeInvitation(peeringToken: string, expiresAt: string, refusedKeys: readonly string[] = []): string {
-  // Earlier releases ignore the added member.
-  const added = refusedKeys.length === 0 ? '' : `"RefusedKeys":"${refusedKeys.slice(-maxRefusedKeys).join()}",`
+export function encodeInvitation(peeringToken: string, expiresAt: string, refusedKeys: readonly string[] = [], invitee = ''): string {
+  // Earlier releases ignore the added members, or expect the refused keys first.
+  const refused = refusedKeys.length === 0 ? '' : `"RefusedKeys":"${refusedKeys.slice(-maxRefusedKeys).join()}",`
+  const added = refused + (invitee && `"Invitee":"${invitee}",`)
   const lines = btoa(`${expiresAt} {${added}${atob(peeringToken).slice(1)}`).match(/.{1,64}/g)!
   return [`-----${begin}-----`, ...lines, `-----${end}-----`].join('\n')
 }
@@ -69,9 +79,9 @@ export function decodeInvitation(text: string): Invitation {
   const peeringToken = btoa(json)
   const decoded = decodeToken(peeringToken)
   if (!decoded.ok) throw new MeshError('invalid', `The invitation is incomplete or damaged. Copy all lines from "${begin}" to "${end}".`)
-  const inviter = decoded.token.remote.datacenter.toLowerCase().replaceAll(/[^a-z0-9]/g, '-')
   return {
-    inviter,
+    inviter: asPeerName(decoded.token.remote.datacenter),
+    invitee: /"Invitee":"([a-z\d-]{1,253})"/.exec(json)?.[1],
     expiresAt,
     peeringToken,
     token: decoded.token,

@@ -43,6 +43,8 @@ export interface PartnerStatus extends Called {
   State: 'connected' | 'disconnected' | 'invited' | 'connecting' | 'ended' | 'guest' | 'absent'
   /** The version that the partner last stated. Absent for Consul, earlier releases and guests. */
   Version?: string | undefined
+  /** The operator's own note, such as a contact. */
+  Note?: string | undefined
   /** Set while connected: whether each side has accepted the other's CA roots. */
   IsTrusted?: boolean
   Shares: ShareStatus[]

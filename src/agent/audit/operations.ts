@@ -16,6 +16,7 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'DELETE /v1/isthmus/ports': 'unimport',
   'POST /v1/isthmus/offboard': 'peering offboard',
   'POST /v1/isthmus/invitations': 'invite',
+  'PUT /v1/isthmus/partners/*': 'peering update',
   'POST /v1/peering/token': 'peering generate-token',
   'PUT /v1/isthmus/guests/:name': 'guest write',
   'POST /v1/isthmus/guests/:name/convert': 'guest convert',

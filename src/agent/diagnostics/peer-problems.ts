@@ -1,6 +1,7 @@
 /** Reports why a peering does not work, as far as this side can know it. A partner that has not accepted its invitation is no outage. */
 import { X509Certificate } from 'node:crypto'
 import { sentence } from '../../lib/text/sentence.ts'
+import { unexpectedName } from '../../mesh/peering/partner-meta.ts'
 import { type PeeringHealth, refusedKeysText } from '../../mesh/peering/peering-health.ts'
 import { type StoredPeering, type TrustBundle, hasEnded, isAway } from '../../mesh/peering/peering.ts'
 import { type PeerCondition, shortTime } from '../../mesh/records/traffic-summary.ts'
@@ -15,7 +16,8 @@ export function* peerProblems(peers: readonly PeerCondition[], facts: Facts): Ge
     const [stored, health] = [facts.scene.tables.peering(peer).value, facts.peerHealth.get(peer)]
     if (condition.isGuest || !stored || !health) continue
     const link = { condition, stored, health, ...facts }
-    for (const each of [ofCopy(link), ofStream(link) ?? ofTrust(link), ofGateways(condition)]) if (each) yield { ...each, peer }
+    for (const each of [ofCopy(link), ofName(link), ofStream(link) ?? ofTrust(link), ofGateways(condition)])
+      if (each) yield { ...each, peer }
     for (const text of health.lostUpdates)
       yield { kind: 'update-lost', peer, text: `Peer ${peer}: ${text}.`, advice: `See the details: isthmus peering read --name ${peer}` }
   }
@@ -40,6 +42,19 @@ function ofCopy({ stored: { name }, health: { copy, isCopyActive } }: Link): Fou
       ? `Two servers connect with the keys of ${name}, as when a machine was cloned; the copy can make and receive calls.`
       : `A copy of ${name} connected at ${new Date(copy!.atMs).toISOString()}, and may still have valid keys.`,
     advice: `Ask its operator. If the copy is theirs and has been stopped: isthmus peering forget-copy --name ${name}; otherwise refuse the former keys: isthmus invite ${name} --new-keys`,
+  }
+}
+
+/** The partner states its name itself, so this finds a mistake, not an impostor. */
+function ofName({ stored, scene }: Link): Found | undefined {
+  const [{ name }, stated] = [stored, hasEnded(stored) ? undefined : unexpectedName(stored)]
+  if (stated === undefined) return undefined
+  const isOther = stated !== name && scene.tables.peering(stated).value !== undefined
+  return {
+    kind: 'peer-misnamed',
+    severity: isOther ? 'critical' : 'warning',
+    text: `The cluster that has accepted the invitation of ${name} calls itself ${stated}${isOther ? ', which is another partner' : ''}. It has the access of ${name}, and its services pass for those of ${name}.`,
+    advice: `If it is the right one: isthmus peering update --name ${name} --calls-itself=${stated}; otherwise invite both again after: isthmus peering offboard --name ${name}`,
   }
 }
 

@@ -370,6 +370,20 @@ export class Peerings {
     return new Map(await Promise.all(dialled.map(each => this.#locks.run(each.name, () => abandon(each)))))
   }
 
+  /** An undefined value leaves its key as it is, and an empty one removes it. Returns false if there is no such peering. */
+  async updateMeta(name: string, changes: Record<string, string | undefined>): Promise<boolean> {
+    const change = (current: StoredPeering | undefined) => {
+      checkWritable(current)
+      const meta = { ...current?.meta }
+      for (const [key, value] of Object.entries(changes)) {
+        if (value) meta[key] = value
+        else if (value === '') delete meta[key]
+      }
+      return current && { ...current, meta }
+    }
+    return (await this.#locks.run(name, () => this.#records.update(name, change))) !== undefined
+  }
+
   /** Returns false if there was nothing to clear. */
   forgetCopy(name: string, acceptsRefused: boolean): Promise<boolean> {
     this.#streams.get(this.#options.tables.peering(name).value?.id ?? '')?.forgetDuplicate()

@@ -9,6 +9,7 @@ import { visible } from '../../lib/text/escaped-text.ts'
 import { decodeText } from '../../lib/text/text-file.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../lib/version.ts'
+import { asPeerName } from '../../mesh/peering/partner-meta.ts'
 import { decodeInvitation, invitationsPath, type Invitation, type InviteResult } from '../../wire/invitation.ts'
 import { keyIdsOfBundle } from '../../wire/peer-keys.ts'
 import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
@@ -114,10 +115,16 @@ export async function accept(
   }
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
     return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
-  const { own, partner } = await demandAcceptedKeys(client, name)
-  if (renew && (await hasAccess(client, name).catch(() => false))) return `Connected to ${name}.\nNext: isthmus status ${name}`
+  const { cluster, own, partner } = await demandAcceptedKeys(client, name)
+  const connected = `Connected to ${name}.${mixUpNote(invitation, cluster)}`
+  if (renew && (await hasAccess(client, name).catch(() => false))) return `${connected}\nNext: isthmus status ${name}`
   const use = isKubernetesBuild(own) ? '--for YOUR_SERVICE' : '--listen PORT'
-  return `Connected to ${name}.\nNext: isthmus import SERVICE@${name} ${use}\n  or: ${shareStep(name, own, partner)}`
+  return `${connected}\nNext: isthmus import SERVICE@${name} ${use}\n  or: ${shareStep(name, own, partner)}`
+}
+
+function mixUpNote({ inviter, invitee }: Invitation, cluster: string | undefined): string {
+  if (!invitee || !cluster || asPeerName(cluster) === invitee) return ''
+  return ` Warning: the invitation is for ${invitee}, but this cluster is ${cluster}. If it was not meant for you, share nothing, and tell ${inviter}.`
 }
 
 async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation): Promise<boolean> {
@@ -127,8 +134,8 @@ async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation):
   return keyIdsOfBundle(own).some(id => refusedKeys.includes(id))
 }
 
-/** A peering is ACTIVE even if one side refuses the other's keys, and then no call passes. Returns the versions of both sides. */
-async function demandAcceptedKeys(client: AgentClient, name: string): Promise<Record<'own' | 'partner', string | undefined>> {
+/** A peering is ACTIVE even if one side refuses the other's keys, and then no call passes. Returns this cluster's name, and the versions of both sides. */
+async function demandAcceptedKeys(client: AgentClient, name: string): Promise<Record<'cluster' | 'own' | 'partner', string | undefined>> {
   let status: Status | undefined
   let partner: PartnerStatus | undefined
   const refusal = () => partner?.Problems.find(each => each.Kind === 'trust-refused')
@@ -140,7 +147,7 @@ async function demandAcceptedKeys(client: AgentClient, name: string): Promise<Re
   }, 10_000)
   const found = refusal()
   if (found) throw new UserError(`The invitation is accepted, but no call can pass. ${visible(found.Text)}\n${found.Advice}`)
-  return { own: status?.Version, partner: partner?.Version }
+  return { cluster: status?.Name, own: status?.Version, partner: partner?.Version }
 }
 
 function shareStep(peer: string, ownVersion: string | undefined, peerVersion?: string): string {

@@ -2,6 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
+import { partnersPath } from '../../wire/invitation.ts'
 import { copiesPath } from '../../wire/peer-keys.ts'
 import {
   agentCommand,
@@ -68,6 +69,7 @@ interface PeeringView {
 export function registerPeering(program: Command, context: CliContext): void {
   const peering = program.command('peering').description('Create and manage peerings with other clusters')
   registerGenerateToken(peering, context)
+  registerUpdate(peering, context)
   registerEstablish(peering, context)
   withFormat(agentCommand<{ format: string }>(peering, 'list', 'List all peerings', context, list))
   withFormat(agentCommand<{ name?: string; format: string }>(peering, 'read', 'Show one peering', context, read)).option(
@@ -121,6 +123,19 @@ function registerOffboard(peering: Command, context: CliContext): void {
   })
     .option('--name <name>', 'name of the peering')
     .option('--refused-keys', 'also accept the keys that an invitation has refused')
+}
+
+function registerUpdate(peering: Command, context: CliContext): void {
+  const what = "Keep a note on a partner, or confirm its cluster's name"
+  agentCommand<{ name?: string; note?: string; callsItself?: string }>(peering, 'update', what, context, async ({ client, flags }) => {
+    const [name, body] = [nameOf(flags), { Note: flags.note, CallsItself: flags.callsItself }]
+    if ((body.Note ?? body.CallsItself) === undefined) throw new UserError('Give --note or --calls-itself.')
+    await doing(`updating ${name}`, client.call('PUT', partnersPath + encodeURIComponent(name), { body }))
+    say(context, `Updated ${name}.`)
+  })
+    .option('--name <name>', 'name of the peering')
+    .option('--note <text>', "up to 200 characters that status shows, such as a contact; '' removes it")
+    .option('--calls-itself <name>', "the name that the partner's cluster has on purpose; '' accepts any")
 }
 
 function registerGenerateToken(peering: Command, context: CliContext): void {

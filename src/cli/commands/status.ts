@@ -30,9 +30,9 @@ import { completeSummary } from './top/top.ts'
 import { hostProblems } from './up/host-problems.ts'
 
 export function registerStatus(program: Command, context: CliContext): void {
-  withFormat(
-    agentCommand(program, 'status [partner]', 'Show each partner: its connection, shares, last call and problems', context, print),
-  ).option('--problems', 'show only the problems and warnings, grouped where partners have the same')
+  withFormat(agentCommand(program, 'status [partner]', 'Show each partner: its connection, shares, last call and problems', context, print))
+    .option('--problems', 'show only the problems and warnings, grouped where partners have the same')
+    .option('--table', 'show one line for each partner')
 }
 
 export const earlierServerNote =
@@ -58,7 +58,7 @@ async function print({
   args: [name],
   context,
   sameAgent,
-}: AgentCall<{ format: string; problems?: boolean }>): Promise<void> {
+}: AgentCall<{ format: string; problems?: boolean; table?: boolean }>): Promise<void> {
   const format = checkFormat(flags.format)
   const all = await completeStatus(client)
   all.Problems.push(...(await hostProblems(client, context, all)))
@@ -67,10 +67,8 @@ async function print({
   for (const each of problems) each.Advice = withFlags(each.Advice, sameAgent)
   const head = `${status.Name}: ${countText(status.Partners.length, 'partner')}, ${problemCounts(problems)}`
   if (flags.problems) status.Partners = status.Partners.filter(each => each.Problems.length > 0)
-  const lines =
-    format === 'json'
-      ? JSON.stringify(status, undefined, 2).split('\n')
-      : [head, ...(flags.problems ? groupedLines(problems) : statusLines(status))]
+  const details = flags.table ? partnerTable(status) : flags.problems ? groupedLines(problems) : statusLines(status)
+  const lines = format === 'json' ? JSON.stringify(status, undefined, 2).split('\n') : [head, ...details]
   say(context, lines.map(visible).join('\n'))
   if (status.Version === undefined) printNotes(context, [earlierServerNote])
   if (client.wasFiltered) printNotes(context, ['the token may not read everything, so shares, ports, calls and problems may be missing'])
@@ -99,16 +97,35 @@ function statusLines({ Time, Partners, Problems, Apps = [] }: Status): string[] 
   ]
 }
 
+function partnerTable({ Time, Partners, Problems }: Status): string[] {
+  const rows = Partners.map(each => [
+    each.Name,
+    partnerStateTexts[each.State],
+    String(each.Shares.filter(row => row.State === 'active').length),
+    String(each.Imports.length),
+    each.LastCall ? relativeTime(Date.parse(each.LastCall) - Date.parse(Time)) : '-',
+    each.Version ?? '-',
+    each.Problems.length > 0 ? problemCounts(each.Problems) : '-',
+    each.Note ?? '-',
+  ])
+  const head = ['Partner', 'State', 'Shares', 'Imports', 'Last called', 'Version', 'Problems', 'Note']
+  return [...Problems.flatMap(problemLines), '', ...table([head, ...rows.map(row => row.map(visible))]).split('\n')]
+}
+
 function appTable(apps: readonly AppRow[]): string[] {
   const rows = apps.map(({ Name, URL, Node, IsShared }) => [Name, URL, Node, IsShared ? 'yes' : 'no'].map(visible))
   return rows.length === 0 ? [] : ['', ...table([['App', 'Address', 'Host', 'Shared'], ...rows]).split('\n')]
 }
 
-function partnerLines({ Name, State, LastCall, Shares, Imports, Expiries, Problems, Version }: PartnerStatus, nowMs: number): string[] {
+function partnerLines(
+  { Name, State, LastCall, Shares, Imports, Expiries, Problems, Version, Note }: PartnerStatus,
+  nowMs: number,
+): string[] {
   const when = (time: string) => (time ? relativeTime(Date.parse(time) - nowMs) : '-')
   const section = (head: string[], rows: string[][]) =>
     rows.length === 0 ? [] : table([head, ...rows.map(row => row.map(visible))]).split('\n')
   const details = [
+    ...(Note ? [`Note: ${Note}`] : []),
     ...section(
       ['It calls', 'Caller', 'Access', 'Expires', 'Last success'],
       Shares.map(row => [row.Service, row.Caller || '-', shareAccessText(row), when(row.ExpiresAt), when(row.LastCall)]),

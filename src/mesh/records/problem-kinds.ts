@@ -27,6 +27,7 @@ const rows = {
   'clock-skew': { section: 'clocks' },
   'expired-early': { section: 'clocks' },
   'peer-copied': { section: 'peer' },
+  'peer-misnamed': { section: 'peer' },
   'certificate-expired': { section: 'certificates', explains: ['certificate-expired'] },
   'gateway-down': { section: 'peer', explains: ['no-gateway'] },
   'gateway-silent': { section: 'traffic', affects: 'peer' },

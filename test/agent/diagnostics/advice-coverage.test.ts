@@ -9,7 +9,7 @@ const kinds = {
   withCommands: words(`
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
-    upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-pending peer-silent share-down
+    upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-misnamed peer-pending peer-silent share-down
     share-ended share-expiring share-mismatch trust-refused file-failed file-waiting limit-reached`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
@@ -115,6 +115,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'peering forget-copy': 'the operator clears',
     'peering generate-token': 'the advised peering token',
     'peering offboard': 'its invitation expires',
+    'peering update': 'a mixed-up invitation',
     'replace-keys': 'a copy stays out',
   },
 }
@@ -123,7 +124,7 @@ const folders = words(`
   agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
 const testFiles = words(`
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
-  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl`)
+  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl agent/peering/partner-meta`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 

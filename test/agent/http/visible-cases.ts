@@ -160,6 +160,7 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/health/checks/*', path: '/v1/health/checks/web', rows: checks },
   { route: '/v1/health/state/*', path: '/v1/health/state/any', rows: checks },
   { method: 'DELETE', route: '/v1/isthmus/copies/*', path: '/v1/isthmus/copies/none', needs: ['peering:write'] },
+  { method: 'PUT', route: '/v1/isthmus/partners/*', path: '/v1/isthmus/partners/none', body: {}, needs: ['peering:write'] },
   { method: 'POST', route: '/v1/isthmus/ca/replace-keys', body: { DryRun: true }, needs: ['operator:write', 'peering:write'] },
   { method: 'POST', route: '/v1/isthmus/invitations', body: {}, needs: ['peering:write'] },
   { method: 'POST', route: '/v1/peering/token', body: {}, needs: ['peering:write'] },

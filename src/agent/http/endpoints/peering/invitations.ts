@@ -1,10 +1,22 @@
-/** POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. */
+/**
+ * POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. The other
+ * routes record what the operator knows about the partner that has accepted it.
+ */
 import { MeshError } from '../../../../lib/errors.ts'
 import { noAddress } from '../../../../lib/net/address.ts'
 import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { peerNamePattern } from '../../../../mesh/names/service-name.ts'
-import { encodeInvitation, invitationsPath, InviteRequest, decodeInvitation, type InviteResult } from '../../../../wire/invitation.ts'
+import { asPeerName, partnerMeta } from '../../../../mesh/peering/partner-meta.ts'
+import {
+  encodeInvitation,
+  invitationsPath,
+  InviteRequest,
+  partnersPath,
+  PartnerUpdate,
+  decodeInvitation,
+  type InviteResult,
+} from '../../../../wire/invitation.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
 import { copiesPath } from '../../../../wire/peer-keys.ts'
 import { currentActor } from '../../../audit/actor.ts'
@@ -58,11 +70,12 @@ async function invite(call: Call): Promise<Reply> {
       `no keys of ${peerName} are on record, so none can be refused. Check the name, or leave out --new-keys and ask the partner to run: isthmus replace-keys`,
     )
   const refusesKeys = newKeys || known?.copy !== undefined
-  const token = await peerings.generateToken({ peerName, expiresAtMs: Date.parse(ExpiresAt) }, { refusesKeys })
+  const meta = { [partnerMeta.callsItself]: peerName, ...call.unfiltered.peering(peerName).value?.meta }
+  const token = await peerings.generateToken({ peerName, meta, expiresAtMs: Date.parse(ExpiresAt) }, { refusesKeys })
   // The shares of a replaced peering stay on purpose, so they are not reported as open access.
   currentActor()?.changes?.splice(0)
   const { refused = [] } = (await peerings.peerKeys.read(peerName)) ?? {}
-  const Invitation = encodeInvitation(token, ExpiresAt, refused)
+  const Invitation = encodeInvitation(token, ExpiresAt, refused, peerName)
   const Warnings = tokenNotes(decodeInvitation(Invitation).token.serverAddresses)
   if (!refusesKeys)
     return json({
@@ -86,6 +99,13 @@ async function forgetCopy({ agent, rest, query }: Call): Promise<Reply> {
   const name = rest.toLowerCase()
   if (peerNamePattern.test(name) && (await agent.peerings.forgetCopy(name, query.has('refused-keys')))) return json({})
   throw new MeshError('not-found', `no copy of ${JSON.stringify(name)} is reported; "isthmus status --problems" lists the reports`)
+}
+
+async function updatePartner({ agent, rest, body }: Call): Promise<Reply> {
+  const { note, callsItself } = decodeBody(body, PartnerUpdate, { prefix: 'Request decode failed' })
+  const changes = { [partnerMeta.note]: note, [partnerMeta.callsItself]: callsItself && asPeerName(callsItself) }
+  if (await agent.peerings.updateMeta(rest.toLowerCase(), changes)) return json({})
+  throw new MeshError('not-found', `there is no partner ${JSON.stringify(rest)}; "isthmus status" lists them`)
 }
 
 /** Says how the name has been in use. An invitation that nobody has accepted may be replaced, with the shares that were made for it. */
@@ -120,4 +140,14 @@ export const forgetCopyRoute: Route = {
   takes: ['refused-keys'],
   what: "clears the report that a peer's host was copied",
   handler: forgetCopy,
+}
+
+export const updatePartnerRoute: Route = {
+  method: 'PUT',
+  path: `${partnersPath}*`,
+  atLeader: true,
+  needs: permission('peering', 'write'),
+  body: PartnerUpdate,
+  what: "sets a partner's note, or the name that its cluster is expected to have",
+  handler: updatePartner,
 }

@@ -13,7 +13,7 @@ import { empty, json, metaHeaders, noteHeader, type Reply } from '../../reply.ts
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { permission } from '../../needs.ts'
-import { invitationRoute, forgetCopyRoute } from './invitations.ts'
+import { invitationRoute, forgetCopyRoute, updatePartnerRoute } from './invitations.ts'
 
 const shared = {
   peerName: z.string().default(''),
@@ -93,6 +93,7 @@ async function remove(call: Call): Promise<Reply> {
 export const peeringRoutes: Route[] = [
   invitationRoute,
   forgetCopyRoute,
+  updatePartnerRoute,
   {
     method: 'POST',
     path: '/v1/peering/token',

@@ -8,6 +8,7 @@ import { hostWideMeta, isHostOfUp } from '../../../../mesh/catalog/single-host.t
 import { siteUrl } from '../../../../mesh/names/partner-sites.ts'
 import { hostWideNames, type ImportRow } from '../../../../wire/imports.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
+import { partnerMeta } from '../../../../mesh/peering/partner-meta.ts'
 import { type StoredPeering, isAway } from '../../../../mesh/peering/peering.ts'
 import { Problem } from '../../../../mesh/records/traffic-summary.ts'
 import { partnerStateOf, statusPath, type PartnerStatus, type Status, type StatusProblem } from '../../../../wire/status.ts'
@@ -71,6 +72,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       Name: name,
       State,
       Version: unfiltered.peering(name).value?.peerVersion,
+      Note: peering?.meta?.[partnerMeta.note],
       ...(State === 'connected' && { IsTrusted: bundle !== undefined && agent.peerings.acknowledgedRoots(peering!.id).length > 0 }),
       LastCall: lastCall(true, ['*'], '*'),
       Shares: (shares.get(name) ?? []).map(row =>

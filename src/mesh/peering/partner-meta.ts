@@ -1,0 +1,19 @@
+/** What an operator records about a partner, in the `meta` of its peering. None of it is sent to the partner. */
+import type { Peering } from './peering.ts'
+
+export const partnerMeta = {
+  note: 'isthmus-note',
+  /** The name that the partner's cluster is expected to have. An invitation sets it to the name of the peering. */
+  callsItself: 'isthmus-calls-itself',
+} as const
+
+/** Spells the name of a cluster as a peer name. */
+export function asPeerName(datacenter: string): string {
+  return datacenter.toLowerCase().replaceAll(/[^a-z0-9]/g, '-')
+}
+
+/** Returns the name that the partner has stated, if it is not the expected one. */
+export function unexpectedName({ meta, remote }: Pick<Peering, 'meta' | 'remote'>): string | undefined {
+  const [expected, stated] = [meta?.[partnerMeta.callsItself], asPeerName(remote.datacenter).slice(0, 64)]
+  return expected && stated && stated !== expected ? stated : undefined
+}

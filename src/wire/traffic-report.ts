@@ -179,6 +179,11 @@ export const TrafficReport = z.object({
   keyFailures: z.array(z.object({ provider: name, ageMs: count, hasKeys: z.boolean() })).optional(),
   /** Why the cache of the proxy, or of its client agent, can be neither updated nor deleted. */
   staleCache: name.optional(),
+  /** The app, or the upstreams, that have begun no response for `ageMs` although requests wait. */
+  stalled: z
+    .array(z.object({ upstream: z.object(otherEnd).optional(), count, ageMs: count }))
+    .max(reportLimits.upstreams)
+    .optional(),
   limits: z.array(ReachedLimit).max(reportLimits.limits).optional(),
   /** The memory of the proxy's host or container. */
   memoryBytes: z.number().min(0).optional(),

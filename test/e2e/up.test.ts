@@ -156,6 +156,7 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
       return (await calls.end()).every(status => status === 200)
     })
     await vendor.up('--no-max-connections')
+    await until('the lower limit is no longer reported', async () => !(await vendor.must('status')).includes('its limit of'))
     t.same(vendor.pids().slice(1), proxies, 'the proxies have kept running')
   })
 

@@ -2,7 +2,7 @@
 import { groupBy } from '../../lib/collections/group-by.ts'
 import { listed } from '../../lib/text/listed.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
-import { isHostOfUp, maxConnectionsMeta } from '../../mesh/catalog/single-host.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
 import { hasEnded } from '../../mesh/peering/peering.ts'
 import { limitTextOf } from '../../mesh/records/proxy-limits.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
@@ -20,17 +20,10 @@ export function* limitProblems({ services }: TrafficRows, scene: TrafficScene, b
   for (const rows of services) {
     const { reports = [] } = rows
     const refusals = reports.flatMap(({ limits = [], node }) => limits.map(each => ({ ...each, node })))
-    const unresolved = refusals.filter(each => !wasRaised(each, scene))
-    for (const same of groupBy(unresolved, each => each.limit).values()) yield* ofLimit(rows, same, scene, by)
+    for (const same of groupBy(refusals, each => each.limit).values()) yield* ofLimit(rows, same, scene, by)
     for (const { node, memoryBytes } of reports) if (memoryBytes) memoryByNode.set(node, memoryBytes)
   }
   if (by.allows('peering', 'read')) yield* ofMemory(memoryByNode, scene)
-}
-
-function wasRaised({ limit, value, node }: Refusal, { tables }: TrafficScene): boolean {
-  return (
-    (limit === 'service-inbound' || limit === 'service-outbound') && Number(tables.node(node).value?.meta?.[maxConnectionsMeta]) > value
-  )
 }
 
 /** `refusals` are those of one service at one limit. */

@@ -128,7 +128,9 @@ function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
   if (refusal === 'replaced') return away(`It says: ${error}`, `Stop the replaced server. ${ifStolen}`)
   if (typeof fault !== 'object')
     return away(peerId && error ? `The last attempt ended with: ${error.slice(0, 300)}` : '', askOperator(link))
-  const other = fault.acceptingAddress ? ` Its address ${fault.acceptingAddress} accepts connections, so calls may continue there.` : ''
+  const other = fault.acceptingAddress
+    ? ` Its address ${fault.acceptingAddress} accepted connections at the last probe, so calls may continue there.`
+    : ''
   return away(`At ${fault.address}, ${fault.text}.${other}`, sentence(fault.advice))
 }
 

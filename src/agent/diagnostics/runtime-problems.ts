@@ -4,14 +4,15 @@ import { listed } from '../../lib/text/listed.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
+import { shown } from '../../mesh/names/service-name.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
-import type { ServiceRows, TrafficRows, TrafficScene } from '../traffic/traffic-rows.ts'
+import { mayRead, type ServiceRows, type TrafficRows, type TrafficScene } from '../traffic/traffic-rows.ts'
 import { nodesOf, type Found } from './problems.ts'
 import { shareAgain } from './share-command.ts'
 import { hostHeaderMeta } from '../../mesh/match/host-rewrite.ts'
 
 export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene, by: Authorizer): Generator<Found> {
-  for (const rows of services) yield* [...ofSilent(rows, scene), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
+  for (const rows of services) yield* [...ofSilent(rows, scene), ...ofStalls(rows, by), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
   yield* ofCaches(services)
   for (const name of new Set(by.allows('acl', 'read') ? scene.heard.flatMap(each => each.failingAuthMethods ?? []) : [])) {
     const text = `A server cannot fetch the keys of the auth method ${name}, so logins use the last keys, even revoked ones.`
@@ -39,6 +40,28 @@ function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRo
       cause: `${role} of up`,
       advice: `Kill its process with kill -9, and it is started again. The file ${role}/pid in the data directory has its id.`,
     }),
+  }
+}
+
+/** These are warnings, because long polls and long uploads look the same. */
+function* ofStalls({ traffic: { service, kind }, reports = [] }: ServiceRows, by: Authorizer): Generator<Found> {
+  const stalls = kind === 'sidecar' ? reports.flatMap(each => each.stalled ?? []) : []
+  for (const [destination, same] of groupBy(stalls, each => (each.upstream ? shown(each.upstream) : ''))) {
+    const { upstream, ageMs } = same[0]!
+    const count = same.reduce((sum, each) => sum + each.count, 0)
+    const silence = `has begun no response for ${shortTime(ageMs)}, while ${count === 1 ? 'a request waits' : `${count} requests wait`}.`
+    const unless = 'Unless these are long polls or uploads, the app hangs'
+    if (!upstream) yield { kind: 'app-slow', service, text: `${service} ${silence}`, advice: `${unless}: restart it.` }
+    else if ((upstream.peer || upstream.partition) && mayRead(by, upstream))
+      yield {
+        kind: 'upstream-slow',
+        service,
+        source: service,
+        destination,
+        peer: upstream.peer,
+        text: `${destination} ${silence}`,
+        advice: `${unless}: tell its operator.`,
+      }
   }
 }
 

@@ -356,7 +356,7 @@ function otherEnd({ service, peer, partition }: OtherEnd): OtherEnd {
 }
 
 /** ACL rules cannot name the services of a peer or of another partition, so one permission covers all imported services. */
-function mayRead(by: Authorizer, { service, peer, partition }: OtherEnd): boolean {
+export function mayRead(by: Authorizer, { service, peer, partition }: OtherEnd): boolean {
   return peer === '' && !partition ? by.allows('service', 'read', service) : allowsImported(by, 'service')
 }
 

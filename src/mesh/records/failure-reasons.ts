@@ -182,7 +182,7 @@ const definitions = {
       flag: 'DC',
       cause: 'the caller disconnects before the response',
       advice:
-        "A timeout of the caller ends them, or that of its sidecar: RequestTimeout in the caller's cluster, by default 15s. If the calls need longer, raise it, and LocalRequestTimeoutMs in the app's cluster; docs/timeouts.md has the steps.",
+        "The app hangs, or needs longer than a timeout of the caller or of its sidecar. If the calls need longer, raise RequestTimeout in the caller's cluster, and LocalRequestTimeoutMs in the app's cluster; docs/timeouts.md has the steps.",
     },
   },
   'malformed-request': { call: { flag: 'DPE', cause: 'the request violates HTTP' } },

@@ -13,7 +13,8 @@ export interface LimitText {
 const fairPart = 'One partner gets at most half of it, plus its own reserve.'
 const ofService = {
   advice: `${fairPart} If the calls are wanted, raise --max-connections of "isthmus sidecar --all".`,
-  adviceOfUp: (value: number) => `${fairPart} If the calls are wanted, raise the limit there: isthmus up --max-connections ${2 * value}`,
+  adviceOfUp: (value: number) =>
+    `${fairPart} Calls also pile up while an app hangs. If they are wanted, raise the limit there: isthmus up --max-connections ${2 * value}`,
 }
 const addHost = 'add memory, raise the limit of open files (LimitNOFILE, ulimit -n), or add a host'
 const ofCircuit = (field: string): LimitText => ({
@@ -52,7 +53,7 @@ const texts = {
   },
   'caller-quota': {
     name: () => 'the quota of a caller',
-    advice: 'If the calls are wanted, raise --rate or --concurrent of "isthmus share", or the Limits of the intention.',
+    advice: 'If the calls are wanted, raise --rate or --concurrency of "isthmus share", or the Limits of the intention.',
     isWarning: true,
   },
   'peer-quota': {

@@ -18,6 +18,7 @@ import { InternalClient } from '../../api-client/internal-client.ts'
 import { PeerCalls } from './peer-calls.ts'
 import { TrafficHistory } from './traffic-history.ts'
 import { countedBetween, isEmpty, takeSample, type TrafficSample } from './traffic-sample.ts'
+import { namesOf } from './traffic-targets.ts'
 import { UpstreamWarnings } from './upstream-warnings.ts'
 
 export interface TrafficReporterOptions {
@@ -99,9 +100,13 @@ export class TrafficReporter {
   #report({ everyMs }: TrafficAsk): TrafficReport {
     const { plan, identity } = this.#options.state
     const [first, last] = [this.#samples[0]!, this.#samples.at(-1)!]
-    const { guests, gauges, keyFailures, limits } = this.#options.metrics
+    const { guests, gauges, keyFailures, limits, waiting } = this.#options.metrics
     const reversePeers = [...gauges.reverseSessions].flatMap(([peer, usable]) => (usable() > 0 ? peer : []))
     const counted = countedBetween(first, last, plan)
+    const stalled = [...waiting].flatMap(([upstream, requests]) => {
+      const stall = requests.stall(last.atMs)
+      return stall ? { ...(upstream !== '' && { upstream: namesOf(upstream) }), ...stall } : []
+    })
     return {
       process: this.#process,
       windowMs: Math.max(sampleMs.asked, Math.round(last.atMs - first.atMs)),
@@ -113,6 +118,7 @@ export class TrafficReporter {
       ...(gauges.isBinding() && { isBinding: true }),
       ...this.#history.report(),
       ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers, unreachedMs: gauges.unreachedMs() }),
+      ...(stalled.length > 0 && { stalled: stalled.slice(0, reportLimits.upstreams) }),
       limits: limits.read(),
       memoryBytes: this.#memoryBytes,
       keyFailures: Array.from(keyFailures, ({ sinceMs, ...each }) => ({ ...each, ageMs: Math.max(0, last.atMs - sinceMs) })),

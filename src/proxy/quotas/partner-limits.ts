@@ -42,6 +42,7 @@ export class PartnerLimits {
   constructor(metrics: ProxyMetrics, shared?: SharedLimits) {
     this.#metrics = metrics
     this.#shared = shared
+    if (shared) metrics.limits.serviceLimit = () => shared.maxConnections()
   }
 
   /** The connection limit of a sidecar in a shared process, and Infinity for any other proxy. */

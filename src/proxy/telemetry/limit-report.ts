@@ -10,6 +10,8 @@ import type { Tally } from './metrics.ts'
 const reportedMs = 5 * 60_000
 
 export class LimitReport {
+  /** Returns the present size of the limits `service-inbound` and `service-outbound`, which can change while the proxy runs. */
+  serviceLimit = () => 0
   readonly #tallyOf: (limit: LimitName, peer: string) => Tally
   readonly #recent = new LRUCache<Tally, Omit<ReachedLimit, 'ageMs'> & { atMs: number }>({ max: reportLimits.limits, ttl: reportedMs })
   #failures: FailureLog | undefined
@@ -36,7 +38,8 @@ export class LimitReport {
   }
 
   read(): ReachedLimit[] {
-    return Array.from(this.#recent.values(), ({ atMs, ...each }) => ({ ...each, ageMs: Math.round(performance.now() - atMs) }))
+    const unresolved = [...this.#recent.values()].filter(each => !each.limit.startsWith('service-') || each.value >= this.serviceLimit())
+    return unresolved.map(({ atMs, ...each }) => ({ ...each, ageMs: Math.round(performance.now() - atMs) }))
   }
 
   #log(limit: LimitName, peer: string, value: number): void {

@@ -10,6 +10,7 @@ import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
 import { names, type Self, type UpstreamName, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { CallerUsage } from './caller-usage.ts'
 import { GuestReport } from './guest-report.ts'
+import type { WaitingRequests } from './waiting-requests.ts'
 import { HostRefusals } from './host-refusals.ts'
 import { LimitReport } from './limit-report.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
@@ -77,6 +78,8 @@ export class ProxyMetrics {
   readonly answered = new Map<string, number>()
   /** See `CallCounts.abandoned`; by upstream. */
   readonly abandoned = new Map<string, number>()
+  /** By upstream; the empty name is the app. */
+  readonly waiting = new Map<string, WaitingRequests>()
   readonly keyFailures = new Set<KeyFailure>()
   readonly hostRefusals = new HostRefusals()
   readonly guests = new GuestReport()

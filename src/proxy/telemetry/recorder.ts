@@ -21,6 +21,7 @@ import { isMalformedInMesh, isOtherProtocol, malformedText } from './protocol-mi
 import { RecordedConnection, type Cause, type RequestRecord, type RecordedSocket, type TlsFacts } from './request-record.ts'
 import { TapReports } from './tap-reports.ts'
 import { Tracer } from './tracer.ts'
+import { WaitingRequests } from './waiting-requests.ts'
 
 export interface RecorderOptions {
   metrics: ProxyMetrics
@@ -111,6 +112,11 @@ export class Recorder {
   countTransfer(upstream: string): void {
     const { transfers } = this.#options.metrics
     transfers.set(upstream, (transfers.get(upstream) ?? 0) + 1)
+  }
+
+  waitingFor(upstream: string): WaitingRequests {
+    const { waiting } = this.#options.metrics
+    return waiting.get(upstream) ?? waiting.set(upstream, new WaitingRequests()).get(upstream)!
   }
 
   noteAppStatus(host: string, status: number, isTranslated: boolean): void {

@@ -13,6 +13,7 @@ import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import type { Recorder } from './recorder.ts'
 import type { OpenSpan } from './tracer.ts'
+import type { WaitingRequests } from './waiting-requests.ts'
 import { slowMs } from '../../wire/traffic-report.ts'
 
 /** A request head of HTTP/1.x, which has a version and a host, or of HTTP/2. */
@@ -78,6 +79,7 @@ export class RecordedConnection {
   readonly serverName: string
   readonly plan: TlsFacts['plan']
   readonly #socket: RecordedSocket
+  #waiting: WaitingRequests | undefined
   #addresses: { remote: string; local: string; kind: string } | undefined
 
   constructor(recorder: Recorder, door: Door, upstream: string, socket: RecordedSocket, { peerUri = '', serverName, plan }: TlsFacts) {
@@ -95,6 +97,10 @@ export class RecordedConnection {
   /** `kind` is a cache key that is equal for connections that differ only in their remote address. */
   get addresses(): { remote: string; local: string; kind: string } {
     return (this.#addresses ??= this.#readAddresses())
+  }
+
+  get waiting(): WaitingRequests {
+    return (this.#waiting ??= this.recorder.waitingFor(this.upstream))
   }
 
   /** Returns a record for a TCP connection, or for one of its streams, that ends when the socket closes. The caller fills it in until then. */
@@ -152,6 +158,7 @@ export class RequestRecord implements RequestFacts {
   private respondedMs = 0
   private response: ReadableHead | undefined
   private target = ''
+  private isWaiting = false
 
   constructor(connection: RecordedConnection) {
     this.connection = connection
@@ -165,6 +172,8 @@ export class RequestRecord implements RequestFacts {
     this.respondedMs = 0
     this.decision = this.response = this.cause = this.span = undefined
     this.traceId = ''
+    if (!this.isWaiting) this.connection.waiting.add(nowMs)
+    this.isWaiting = true
   }
 
   /**
@@ -178,10 +187,17 @@ export class RequestRecord implements RequestFacts {
   responded(head: ReadableHead): void {
     this.response = head
     this.respondedMs = performance.now()
+    this.stopWaiting()
+  }
+
+  private stopWaiting(): void {
+    if (this.isWaiting) this.connection.waiting.remove(this.respondedMs)
+    this.isWaiting = false
   }
 
   end(outcome: Outcome): void {
     this.outcome = outcome
+    this.stopWaiting()
     const { recorder } = this.connection
     if (outcome.durationMs > slowMs && this.isTransfer) recorder.countTransfer(this.connection.upstream)
     if (recorder.isActive || this.span !== undefined || outcome.source !== 'app' || mayBeDenial(outcome)) recorder.record(this)

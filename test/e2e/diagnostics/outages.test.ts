@@ -2,7 +2,7 @@
 // advised repair leaves no problem.
 import { once } from 'node:events'
 import { mkdirSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
-import { createServer as createHttpServer } from 'node:http'
+import { createServer as createHttpServer, get, type ClientRequest } from 'node:http'
 import { createServer, type Server } from 'node:net'
 import { join } from 'node:path'
 import { createServer as createTlsServer } from 'node:tls'
@@ -65,6 +65,7 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
     )
   const accept = (seen: string, invitation: string) => acme.must(advised(seen, /new invitation/, { FILE: '-' }), invitation)
   let calling: NodeJS.Timeout | undefined
+  let hung: ClientRequest | undefined
   const keepCalling = (path: string) => (calling = setInterval(() => void statusAt(apiPort, path), 300).unref())
 
   const rows: Record<string, Row> = {
@@ -200,6 +201,13 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
       vendor: /^warning app-slow: .*$/,
       acme: /^warning upstream-slow: .*$/,
       repair: () => clearInterval(calling),
+    },
+    'an app hangs, and its caller waits': {
+      isSlow: true,
+      cause: () => (hung = get({ host: '127.0.0.1', port: apiPort, path: '/hang', agent: false }).on('error', () => {})),
+      vendor: /^warning app-slow: api has begun no response .* a request waits.*$/,
+      acme: /^warning upstream-slow: api@vendor has begun no response.*$/,
+      repair: () => hung!.destroy(),
     },
     'the token of the sidecars is deleted': {
       isSlow: true,

@@ -142,7 +142,7 @@ await t.test('check names a TCP quota and a dead gateway', async t => {
         .write('x'),
     100,
   ).unref()
-  t.match(await checked(west, /quota/), /warning +db refuses \d+% of its connections: .* over a quota.*\n +next: .*isthmus why CALLER db/)
+  t.match(await checked(west, /quota/), /warning +The proxy of db .* the quota of a caller in calls with east.*\n +next: .*raise --rate/)
   t.match(await checked(east, /without a response/), /without a response.*a quota/)
   clearInterval(calls)
 

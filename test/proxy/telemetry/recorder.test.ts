@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { byteString } from '../../../src/mesh/match/path.ts'
 import type { Self } from '../../../src/mesh/snapshot/snapshot.ts'
+import type { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
 import { startCollector } from '../../support/collector.ts'
 import {
   apiId,
@@ -153,6 +154,18 @@ t.test('a request that the normalization rejects is not blamed on the app', asyn
   })
   const line = await logged({ door: 'inbound', response_code: 400 }, () => call(port(), '/a%2Fb'))
   t.has(line, { reason: 'malformed-path' })
+})
+
+t.test('a request counts as waiting until its response begins, however it ends', async t => {
+  const queuesOf = (proxy: object) => [...(proxy as { metrics: ProxyMetrics }).metrics.waiting.values()]
+  const waiting = (nowMs = Infinity) => [scene.web, scene.api].map(proxy => queuesOf(proxy).some(each => each.stall(nowMs)))
+  t.same(waiting(), [false, false], 'the calls of the tests above have left none')
+  const socket = createConnection(port(), '127.0.0.1')
+  socket.write('POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 2\r\n\r\nx')
+  await until('both sidecars count it', async () => waiting().every(Boolean))
+  t.same(waiting(performance.now()), [false, false], 'a short wait is no stall')
+  socket.destroy()
+  await until('neither counts it', async () => !waiting().some(Boolean))
 })
 
 t.test('HTTP/2 and gRPC have the same records, and failures the codes of why', async t => {

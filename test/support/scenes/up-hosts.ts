@@ -64,10 +64,12 @@ export const statusAt = (port: number, path = '/') =>
     () => 0,
   )
 
-/** An HTTP app that answers with its name. `/slow` takes 700 ms. */
+/** An HTTP app that answers with its name. `/slow` takes 700 ms, and `/hang` gets no response. */
 export async function startApp(name: string, scheme = 'http') {
   const [port] = await freePorts(1)
-  const server = createServer(({ url }, response) => setTimeout(() => response.end(name), url === '/slow' ? 700 : 0)).unref()
+  const server = createServer(({ url }, response) => {
+    if (url !== '/hang') setTimeout(() => response.end(name), url === '/slow' ? 700 : 0)
+  }).unref()
   const app = {
     flags: `--app ${scheme}://127.0.0.1:${port} --source-address 127.0.0.6`,
     start: () => once(server.listen(port, '127.0.0.1'), 'listening'),

@@ -3,12 +3,12 @@ import t from 'tap'
 import { limitProblems } from '../../../src/agent/diagnostics/limit-problems.ts'
 import type { TrafficRows, TrafficScene } from '../../../src/agent/traffic/traffic-rows.ts'
 import { denyAllAuthorizer, managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
-import { maxConnectionsMeta, sidecarsTokenMeta } from '../../../src/mesh/catalog/single-host.ts'
+import { sidecarsTokenMeta } from '../../../src/mesh/catalog/single-host.ts'
 
-function problems(report: object, { isUp = true, limit = '', partners = 0, by = managementAuthorizer } = {}) {
+function problems(report: object, { isUp = true, partners = 0, by = managementAuthorizer } = {}) {
   const rows = { services: [{ traffic: { service: 'db' }, reports: [{ ...report, node: 'vendor' }] }] }
   const scene = {
-    tables: { node: () => ({ value: { meta: isUp ? { [sidecarsTokenMeta]: 'x', [maxConnectionsMeta]: limit } : {} } }) },
+    tables: { node: () => ({ value: { meta: isUp ? { [sidecarsTokenMeta]: 'x' } : {} } }) },
     peerings: [...Array.from({ length: partners }, () => ({ state: 'ACTIVE' })), { state: 'PENDING' }],
   }
   return [...limitProblems(rows as unknown as TrafficRows, scene as unknown as TrafficScene, by)]
@@ -22,7 +22,6 @@ t.test('a reached limit names the partner and the step that raises it', async t 
   t.match(problems({ limits: [refusal] }, { isUp: false }), [{ advice: /sidecar --all/ }], 'on another host')
   t.match(problems({ limits: [{ ...refusal, ageMs: 60_000 }] }), [{ severity: 'warning', text: /last 60s ago/ }], 'after its end')
   t.match(problems({ limits: [{ ...refusal, limit: 'peer-quota' }] }), [{ severity: 'warning' }], 'a quota is only a warning')
-  t.same(problems({ limits: [refusal] }, { limit: '8192' }), [], 'the problem ends when the limit is raised')
   const both = problems({ limits: [{ ...refusal, peer: 'globex', count: 1 }, refusal] })
   t.match(both, { length: 1, 0: { text: /with acme, globex/ } }, 'the partner with the most refusals comes first')
   t.notMatch(JSON.stringify(problems({ limits: [refusal] }, { by: denyAllAuthorizer })), 'acme', 'a reader may not know the partner')

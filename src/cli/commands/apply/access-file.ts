@@ -16,6 +16,7 @@ import { visible } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { loadYaml } from '../../../lib/text/yaml-on-demand.ts'
+import { valuesOf } from '../../../lib/text/yaml-values.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { parseAppUrl, parseServerName } from '../../../mesh/catalog/app-url.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
@@ -28,7 +29,6 @@ import { isBarePeer } from '../share-callers.ts'
 import { parseLifetime } from '../share.ts'
 import { parseRate, quotaOf } from '../../quota-flags.ts'
 import { PortRequest } from '../../../wire/apps.ts'
-import { valuesOf } from './yaml-values.ts'
 
 export interface ListedShare {
   /** As `SERVICE@PEER`. */

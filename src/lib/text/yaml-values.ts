@@ -1,6 +1,6 @@
-/** Turns the YAML of an access file into plain values, in a time that is bounded by its size. */
+/** Turns a YAML document into plain values, in a time that is bounded by its size. */
 import type { Document, Node } from 'yaml'
-import { loadYaml } from '../../../lib/text/yaml-on-demand.ts'
+import { loadYaml } from './yaml-on-demand.ts'
 
 const limits = {
   /** Anchors count too, because the library searches all earlier ones of both kinds to resolve an alias. */

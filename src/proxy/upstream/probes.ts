@@ -5,6 +5,14 @@
 import { timerDelay } from '../../lib/duration.ts'
 import type { Outlier } from '../../mesh/balance/outlier.ts'
 
+export const probeLimits = {
+  /**
+   * An upstream that reaches no endpoint is probed for this long after its last call. The probes of a thousand idle upstreams would keep
+   * an overloaded gateway from recovering.
+   */
+  idleMs: 30_000,
+}
+
 export class Probes {
   readonly #outlier: Outlier
   readonly #dial: (address: string) => void

@@ -27,6 +27,7 @@ import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import type { Outlier } from '../../mesh/balance/outlier.ts'
+import { probeLimits } from './probes.ts'
 
 /** Most endpoints that are tried for one connection, and how many of those attempts may time out. */
 const maxAttempts = 8
@@ -90,6 +91,8 @@ export class UpstreamDialer {
   readonly #plainEndpoints = new WeakMap<Endpoint, number>()
   #failedDial: FailedDial | undefined
   #cause: Cause | undefined
+  #hasPicked = false
+  #pickedAtMs = performance.now()
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: DialerParts, owner: DialerOwner) {
     const { contexts, metrics, logger, outside, cpuBudget } = parts
@@ -157,7 +160,15 @@ export class UpstreamDialer {
   }
 
   pick(tried: ReadonlySet<string>, hash: number | undefined): Endpoint | undefined {
+    this.#hasPicked = true
     return this.#owner.outlier.pick((this.gateways ?? this.#plan).picker, tried, this.#plan.resource.connectTimeoutMs, hash)
+  }
+
+  /** True if no call has picked an endpoint for a while. The time counts from the first question after that call, so calls read no clock. */
+  isIdle(): boolean {
+    if (this.#hasPicked) this.#pickedAtMs = performance.now()
+    this.#hasPicked = false
+    return performance.now() - this.#pickedAtMs >= probeLimits.idleMs
   }
 
   /** Tries up to `maxAttempts` endpoints. Gateways are raced, unless a hash ties the caller to one. */

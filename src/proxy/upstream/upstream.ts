@@ -357,7 +357,11 @@ export class Upstream {
 
   /** Tries an address that could not be reached. The connection is kept for the next request. */
   async #probe(address: string): Promise<void> {
-    const endpoint = this.#plan.endpoints.find(each => addressOf(each) === address)
+    const { endpoints } = this.#plan
+    const { outlier } = this.limits
+    // Without a probe, the ejection would fail calls at once although the address may be back, so it is forgotten.
+    if (this.#dialer.isIdle() && endpoints.every(each => !each.healthy || outlier.doubts(each))) return outlier.reached(address)
+    const endpoint = endpoints.find(each => addressOf(each) === address)
     if (endpoint === undefined || !this.#beginPooled()) return
     const target = this.#dialer.target
     const dialled = this.#countPooled(await this.#dialer.reach(endpoint, target))

@@ -7,9 +7,11 @@ import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { Balance, CircuitLimits, OutlierLimits, RetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import { names, type UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
+import { probeLimits } from '../../../src/proxy/upstream/probes.ts'
 import { startSidecar } from '../../support/sidecars.ts'
 import { AgentStandIn } from '../../support/agent-stand-in.ts'
 import { freePorts } from '../../support/free-ports.ts'
+import { setLimits } from '../../support/limits.ts'
 import { Mint } from '../../support/mint.ts'
 import {
   apiId,
@@ -276,6 +278,19 @@ t.test('an address that could not be reached is probed, and is back before a cal
   const answers = new Set(await Promise.all(Array.from({ length: 4 }, () => ask())))
   t.same(answers, new Set([String(good.port), String(later)]))
   t.equal(await metric('ejected_endpoints', `upstream="${upstreamName}"`), 0)
+})
+
+t.test('an idle upstream that reaches no endpoint is not probed, and its next call tries again', async t => {
+  setLimits(t, probeLimits, { idleMs: 0 })
+  const { serve, tell, metric, ask } = await start(t, {})
+  const [later] = await freePorts(1)
+  await tell([later!])
+  await ask()
+  const back = await serve(later)
+  await until(async () => (await metric('ejected_endpoints', `upstream="${upstreamName}"`)) === 0)
+  t.equal(await metric('ejections_total', 'cause="unreachable"'), 1)
+  t.equal(back.open.size, 0, 'no probe has connected')
+  t.equal(await ask(), String(later))
 })
 
 t.test('an unwanted status is tried elsewhere, within the budget', async t => {

@@ -93,6 +93,8 @@ async function perform(order: Order): Promise<boolean> {
       return (await Promise.all(pools.get(number)!.slice(0, order.count).map(echoes))).every(Boolean)
     case 'flood':
       for (const each of flooding) each.resetAndDestroy()
+      // The trouble ends only when the app drops the uploads that it has never read.
+      if (order.count === 0) app.closeAllConnections()
       flooding = await flood(pg, order.count, requests[order.request], order.request === 'upload')
       return true
     case 'rotate':

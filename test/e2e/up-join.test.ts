@@ -117,7 +117,7 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     await t.resolves(callsPassThrough(second, 'second'), 'calls pass in both directions')
     t.match(
       (await acme.run('check')).stdout,
-      /not connected\. At 10\.0\.0\.1:8443, .*10\.0\.0\.2:8443 accepts/,
+      /not connected\. At 10\.0\.0\.1:8443, .*10\.0\.0\.2:8443 accepted/,
       'check blames the first host',
     )
     second.shell(`rm ${second.directory}/sidecars/*.leaf.json`)

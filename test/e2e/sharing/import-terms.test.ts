@@ -102,7 +102,7 @@ await t.test('without an export, the call says whether the share expired or was 
     await run(west, 'share', 'api', '--with', web, '--for', `${seconds}s`)
     if ((await awaitBody(/the share expired|withdrew/)).text.includes('expired')) break
   }
-  t.match((await call(apiPort, '/')).text, /the share expired at 20.*ask the operator of west to renew it/, 'an expiry is named')
+  t.match((await awaitBody(/renew it/)).text, /the share expired at 20.*ask the operator of west to renew it/, 'an expiry is named')
   t.match(await run(east, 'why', 'web', 'api@west'), 'west does not export api to us: the share expired', 'by why, too')
   t.match(await run(east, 'check'), 'its upstream api@west: the share expired', 'and by check')
   await run(east, 'unimport', 'api@west')

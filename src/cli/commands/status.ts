@@ -67,8 +67,11 @@ async function print({
   for (const each of problems) each.Advice = withFlags(each.Advice, sameAgent)
   const head = `${status.Name}: ${countText(status.Partners.length, 'partner')}, ${problemCounts(problems)}`
   if (flags.problems) status.Partners = status.Partners.filter(each => each.Problems.length > 0)
-  const details = flags.table ? partnerTable(status) : flags.problems ? groupedLines(problems) : statusLines(status)
-  const lines = format === 'json' ? JSON.stringify(status, undefined, 2).split('\n') : [head, ...details]
+  const details = () => {
+    if (flags.table) return partnerTable(status)
+    return flags.problems ? groupedLines(problems) : statusLines(status)
+  }
+  const lines = format === 'json' ? JSON.stringify(status, undefined, 2).split('\n') : [head, ...details()]
   say(context, lines.map(visible).join('\n'))
   if (status.Version === undefined) printNotes(context, [earlierServerNote])
   if (client.wasFiltered) printNotes(context, ['the token may not read everything, so shares, ports, calls and problems may be missing'])

@@ -1,13 +1,10 @@
 /** `isthmus apply`: makes one file say which apps a host shares, and which ports it imports. */
 import type { Command } from 'commander'
 import { resolve } from 'node:path'
-import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { visibleLines } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { isSameName } from '../../../mesh/names/service-name.ts'
-import { type Status, statusPath } from '../../../wire/status.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { demandOwnAgent } from '../../host-operation.ts'
@@ -30,18 +27,11 @@ export function registerApply(program: Command, context: CliContext): void {
       throw new UserError(`${messageOf(error)}\nNothing was changed.`, 1, { cause: error })
     })
     const result = await reconcile(client, path, file, { isDryRun: flags.dryRun })
-    if (result.Diff.length === 0) result.Warnings.push(...(await outagesOf(file, client)))
+    if (result.Diff.length === 0) result.Warnings.push(...result.Outages)
     printApplied(result, context)
     if (flags.dryRun) say(context, 'Dry run: nothing was changed.')
     else if (result.Diff.length === 0) say(context, 'Nothing was changed.')
   }).option('--dry-run', 'show the changes without making them')
-}
-
-/** An app is probed only when its entry changes, so an unchanged one may be down. */
-async function outagesOf({ apps }: AccessFile, client: AgentClient): Promise<string[]> {
-  const { Problems } = await client.json<Status>('GET', statusPath)
-  const outages = Problems.filter(each => each.Severity === 'critical' && apps.some(app => isSameName(app.name, each.Service)))
-  return outages.map(each => `${each.Text} ${each.Advice}`)
 }
 
 export async function readAccessFile(path: string): Promise<AccessFile> {

@@ -11,6 +11,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../../lib/version.ts'
 import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
 import { hostSource } from '../../../mesh/catalog/source-address.ts'
 import type { Applied } from '../../../mesh/records/applied-files.ts'
 import { appsPath, portsPath } from '../../../wire/apps.ts'
@@ -38,15 +39,26 @@ export interface ApplyResult {
 
 const noLimits = { RequestsPerSecond: 0, RequestsMaxBurst: 0, MaxConcurrentRequests: 0 }
 
-export function reconcile(client: AgentClient, path: string, file: AccessFile, options: ApplyOptions = {}): Promise<ApplyResult> {
+export function reconcile(
+  client: AgentClient,
+  path: string,
+  file: AccessFile,
+  options: ApplyOptions = {},
+): Promise<ApplyResult & { Outages: string[] }> {
   return withRecord(client, options.isDryRun ?? false, async record => {
     const status = await client.json<Status>('GET', statusPath)
     const result = await new Reconciliation(client, record, status, options).run(path, file)
     const callers = new Set(file.apps.flatMap(app => app.shares.map(each => each.caller)))
     for (const { Name, Version } of status.Partners)
       if (isKubernetesBuild(Version) && callers.has(`${hostService}@${Name}`)) result.Warnings.push(podCallersNote(Name))
-    return result
+    return { ...result, Outages: outagesOf(file, status) }
   })
+}
+
+/** Describes the listed apps that were down before this run. An app is probed only when its entry changes, so no step reports them. */
+function outagesOf({ apps }: AccessFile, { Problems }: Status): string[] {
+  const outages = Problems.filter(each => each.Severity === 'critical' && apps.some(app => isSameName(app.name, each.Service)))
+  return outages.map(each => `${each.Text} ${each.Advice}`)
 }
 
 class Reconciliation {

@@ -45,10 +45,11 @@ function ofCopy({ stored: { name }, health: { copy, isCopyActive } }: Link): Fou
   }
 }
 
-/** The partner states its name itself, so this finds a mistake, not an impostor. */
+/** Reports an invitation that a cluster with another name has accepted. A cluster states its own name, so an impostor is not found. */
 function ofName({ stored, scene }: Link): Found | undefined {
-  const [{ name }, stated] = [stored, hasEnded(stored) ? undefined : unexpectedName(stored)]
-  if (stated === undefined) return undefined
+  const { name } = stored
+  const stated = unexpectedName(stored)
+  if (stated === undefined || hasEnded(stored)) return undefined
   const isOther = stated !== name && scene.tables.peering(stated).value !== undefined
   return {
     kind: 'peer-misnamed',

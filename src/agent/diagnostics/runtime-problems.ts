@@ -43,7 +43,7 @@ function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRo
   }
 }
 
-/** These are warnings, because long polls and long uploads look the same. */
+/** Reports an app or a remote service that has stopped responding. That is only a warning, because a long poll or upload looks the same. */
 function* ofStalls({ traffic: { service, kind }, reports = [] }: ServiceRows, by: Authorizer): Generator<Found> {
   const stalls = kind === 'sidecar' ? reports.flatMap(each => each.stalled ?? []) : []
   for (const [destination, same] of groupBy(stalls, each => (each.upstream ? shown(each.upstream) : ''))) {

@@ -370,7 +370,7 @@ export class Peerings {
     return new Map(await Promise.all(dialled.map(each => this.#locks.run(each.name, () => abandon(each)))))
   }
 
-  /** An undefined value leaves its key as it is, and an empty one removes it. Returns false if there is no such peering. */
+  /** Changes keys of a peering's `meta`: an undefined value keeps its key, and an empty one removes it. False if there is no such peering. */
   async updateMeta(name: string, changes: Record<string, string | undefined>): Promise<boolean> {
     const change = (current: StoredPeering | undefined) => {
       checkWritable(current)

@@ -19,7 +19,7 @@ export const tlsFaults = {
 
 type TlsError = Partial<NodeJS.ErrnoException & { reason: string }>
 
-/** Call it before the socket is destroyed. */
+/** Explains why the server's certificate is refused. Call it before the socket is destroyed. */
 export function certificateFault(socket: TLSSocket, { checkServerIdentity }: ConnectionOptions): string {
   // Node has no code for many of OpenSSL's reasons, such as a weak key, and keeps the text only in the socket's handle. Newer versions
   // append advice on their own flags.

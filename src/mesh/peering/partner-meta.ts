@@ -1,4 +1,4 @@
-/** What an operator records about a partner, in the `meta` of its peering. None of it is sent to the partner. */
+/** The keys in a peering's `meta` for the operator's note on the partner, and for its expected name. The partner receives neither. */
 import type { Peering } from './peering.ts'
 
 export const partnerMeta = {

@@ -18,7 +18,7 @@ export function PartnerState({ partner, ...peering }: Parameters<typeof partnerS
   return state === 'guest' ? <span class="tag">Guest</span> : <Status of={peering.state}>{label(partnerStateTexts[state])}</Status>
 }
 
-/** Includes the problems of the services that are shared with the partner. */
+/** Shows the problems of a partner, and those of the services that are shared with it. */
 export function PartnerProblems({ name, title }: { name: string; title: string }) {
   const shares = usePartner(name)?.Shares.filter(each => each.State === 'active') ?? []
   const own = useView('traffic', { peer: name, causes: 'true' }).value?.Problems.filter(each => each.Peer === name) ?? []

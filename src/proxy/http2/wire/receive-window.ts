@@ -1,8 +1,8 @@
 /**
  * The receive window of a connection, which all its streams share. It is reopened as data arrives, not as data is consumed: each stream has
  * a window of its own, so a slow one does not stop the others. It stays closed only while the connection buffers more than `heldBytes`, or
- * anything while its account in the buffer budget is full. On a link with a long round trip, the window grows to the number of bytes that the connection may still buffer, so that only the stream
- * windows limit the rate.
+ * anything while its account in the buffer budget is full. On a link with a long round trip, the window grows to the number of
+ * bytes that the connection may still buffer, so that only the stream windows limit the rate.
  */
 import type { BufferAccount } from '../../io/buffer-budget.ts'
 import { windowLimits } from '../../link/stream-window.ts'

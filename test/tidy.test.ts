@@ -224,7 +224,16 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/client',
-    src: [...everyMesh, 'src/wire', 'src/agent/store/store.ts', 'src/agent/catalog', 'src/agent/acl', 'src/agent/local', 'src/agent/dns'],
+    src: [
+      ...everyMesh,
+      'src/wire',
+      'src/agent/store/store.ts',
+      'src/agent/catalog',
+      'src/agent/acl',
+      'src/agent/local',
+      'src/agent/dns',
+      'src/agent/audit/actor.ts',
+    ],
     packages: ['node:*', 'lru-cache', 'zod'],
     why: 'an agent on another host: what it asks its servers for',
   },

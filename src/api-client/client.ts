@@ -11,6 +11,7 @@ import { visible } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
+import { claimedUserHeader } from '../wire/audit.ts'
 import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
 import { awaitOwnAgent } from './default-agent.ts'
 import { failureCode } from './next-steps.ts'
@@ -208,6 +209,8 @@ export class AgentClient {
     const target = query.size === 0 ? path : `${path}?${query.toString()}`
     const payload = call.body === undefined ? undefined : Buffer.isBuffer(call.body) ? call.body : Buffer.from(JSON.stringify(call.body))
     const headers: Record<string, string | number> = { connection: 'close', 'user-agent': 'isthmus' }
+    const user = this.#context.env['SUDO_USER']
+    if (user && method !== 'GET') headers[claimedUserHeader] = encodeURIComponent(user)
     if (payload) headers['content-length'] = payload.length
     if (payload && !Buffer.isBuffer(call.body)) headers['content-type'] = 'application/json'
     return new Promise((resolve, reject) => {

@@ -2,6 +2,9 @@
 
 export const auditPath = '/v1/isthmus/audit'
 
+/** A command under sudo sends the name of the invoking user in this header, percent-encoded. */
+export const claimedUserHeader = 'x-isthmus-claimed-user'
+
 /** Who made a change. All fields are absent if a server made it on its own. */
 export interface AuditActor {
   /** Absent for an actor without an ACL token. */
@@ -11,6 +14,8 @@ export interface AuditActor {
    * resource.
    */
   Name?: string
+  /** The local user behind sudo. The command states it and nothing verifies it, so any client can send any name. */
+  ClaimedUser?: string
   /** The client's address, or the node whose agent relayed the request. */
   From?: string
   /** The HTTP method and the route's pattern. The URL is not recorded, because it could contain a secret. */
@@ -41,7 +46,11 @@ export interface AuditRecord {
 const anonymousAccessorId = '00000000-0000-0000-0000-000000000002'
 const anonymous = 'a client without an ACL token'
 
-export function actorText({ AccessorID, Name, From }: AuditActor): string {
+export function actorText(actor: AuditActor): string {
+  return `${verifiedText(actor)}${actor.ClaimedUser ? `, claiming to be the user ${actor.ClaimedUser}` : ''}`
+}
+
+function verifiedText({ AccessorID, Name, From }: AuditActor): string {
   if (AccessorID === undefined) return Name ?? (From === undefined ? 'the server' : anonymous)
   if (AccessorID === anonymousAccessorId) return anonymous
   return `token ${AccessorID.slice(0, 8)}${Name ? ` (${Name})` : ''}`

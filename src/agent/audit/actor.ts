@@ -13,6 +13,8 @@ export interface Actor {
    * actor is the server or an anonymous client.
    */
   name?: string | undefined
+  /** The local user that the client claims to act for. */
+  claimedUser?: string | undefined
   /** The client's address. Absent for work that no client has requested. */
   from?: string
   request?: string

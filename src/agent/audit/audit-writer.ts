@@ -116,8 +116,9 @@ export class AuditWriter {
 
   async #describeActor(actor: Actor | undefined): Promise<AuditActor> {
     if (!actor) return {}
-    const { token, name, from: From, request: Request } = actor
-    if (!token) return { Name: name?.slice(0, maxNameLength), From, Request }
+    const { token, name } = actor
+    const origin = { ClaimedUser: actor.claimedUser, From: actor.from, Request: actor.request }
+    if (!token) return { Name: name?.slice(0, maxNameLength), ...origin }
     const stored = parsed(await this.#options.store.get(within(token.partition, keys.aclToken(token.accessorId))))
     const { description, serviceIdentities = [], nodeIdentities = [] } = (stored ?? {}) as Partial<AclToken>
     const names = [
@@ -125,7 +126,7 @@ export class AuditWriter {
       ...nodeIdentities.map(each => `node ${each.nodeName}`),
       description,
     ]
-    return { AccessorID: token.accessorId, Name: names.filter(Boolean).join(', ').slice(0, maxNameLength), From, Request }
+    return { AccessorID: token.accessorId, Name: names.filter(Boolean).join(', ').slice(0, maxNameLength), ...origin }
   }
 
   async #changeOf(op: KeyOp, others: readonly KeyOp[]): Promise<Change | undefined> {

@@ -2,8 +2,10 @@
  * Runs a handler so that the audit log records its operation and caller, and adds the access report to the response. This applies to every
  * route that writes, except those in `unaudited`.
  */
+import { unescape } from 'node:querystring'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { accessHeaders } from '../../wire/access-report.ts'
+import { claimedUserHeader } from '../../wire/audit.ts'
 import type { Resolved } from '../acl/resolver.ts'
 import { actingAs } from '../audit/actor.ts'
 import { operationOf } from '../audit/operations.ts'
@@ -35,11 +37,18 @@ export function handleAttributed(route: Route, call: Call, from: () => string): 
   // A login uses its own credential instead of a token, and its handler records that credential.
   const token = route.scope === 'login' ? undefined : tokenOf(call)
   const isServiceOwner = token?.authorizer.allows('mesh', 'write') === false
-  return actingAs({ operation: operationOf(request), token, isServiceOwner, from: from(), request, changes: [] }, async () => {
+  const origin = { claimedUser: claimedUserOf(call), from: from(), request }
+  return actingAs({ operation: operationOf(request), token, isServiceOwner, ...origin, changes: [] }, async () => {
     const reply = await route.handler(call)
     const report = await reportAccess(call)
     return report ? { ...reply, headers: { ...reply.headers, ...accessHeaders(report) } } : reply
   })
+}
+
+/** Replaces spaces and punctuation, so that the claim cannot pass for another part of a printed record. */
+function claimedUserOf(call: Call): string | undefined {
+  const name = unescape(call.header(claimedUserHeader) ?? '')
+  return name.slice(0, 64).replaceAll(/[^\p{L}\p{N}_.@\\$-]/gu, '?') || undefined
 }
 
 /** Resolves the token for the audit log. A valid token is recorded even while ACLs are off, because enabling them requires one. */

@@ -56,6 +56,19 @@ t.test('a change is recorded in its transaction, with its caller and both values
   t.match(await cli('intention'), { code: 1, stderr: /no kind "intention"; use one of .*service-intentions/ })
 })
 
+t.test('the user behind sudo is recorded as a claim, and cannot imitate other fields', async t => {
+  const { agent, log, cli } = await scene(t)
+  const env = { ISTHMUS_HTTP_ADDR: agent.url, ISTHMUS_HTTP_TOKEN: rootToken }
+  await isthmus(['intention', 'create', 'web', 'api'], { env: { ...env, SUDO_USER: 'zoë' } })
+  await isthmus(['intention', 'create', 'job', 'api'], { env: { ...env, SUDO_USER: 'x from 10.0.0.1\n' } })
+  await isthmus(['intention', 'create', 'ops', 'api'], { env: { ...env, SUDO_USER: undefined } })
+  t.strictSame(
+    (await log('name=api')).map(each => each.Actor.ClaimedUser),
+    ['zoë', 'x?from?10.0.0.1?', undefined],
+  )
+  t.match((await cli('service-intentions')).stdout, /by token \w{8}.*, claiming to be the user zoë from 127.0.0.1\n/)
+})
+
 t.test('peerings, tokens and the CA are recorded without their secrets', async t => {
   const [west, east] = [await scene(t), await scene(t)]
   const { ask, log } = west

@@ -4,7 +4,7 @@ import t from 'tap'
 import { startAgent } from '../../../src/agent/agent.ts'
 import { Closing } from '../../../src/lib/closing.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { auditPath, type AuditRecord } from '../../../src/wire/audit.ts'
+import { auditPath, claimedUserHeader, type AuditRecord } from '../../../src/wire/audit.ts'
 import { quickElection, skipWithoutEtcd as skip, startEtcd } from '../../support/etcd.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, until } from '../../support/processes.ts'
@@ -31,7 +31,11 @@ t.test('all agents show the same log, with the origin of each change', { skip },
     async () => (await call(host, '/v1/peering/token', { method: 'POST', body: { PeerName: 'east' } })).status === 200,
   )
   const write = (i: number) =>
-    call(agents[i % 3]!, '/v1/config', { method: 'PUT', body: { Kind: 'service-defaults', Name: 'api', Meta: { i: `${i}` } } })
+    call(agents[i % 3]!, '/v1/config', {
+      method: 'PUT',
+      headers: { [claimedUserHeader]: 'ann' },
+      body: { Kind: 'service-defaults', Name: 'api', Meta: { i: `${i}` } },
+    })
   await Promise.all(Array.from({ length: 15 }, (_, i) => write(i)))
   const [log = [], ...others] = await Promise.all(agents.map(async port => (await call(port, auditPath)).json as AuditRecord[]))
   t.same(others, [log, log])
@@ -48,6 +52,7 @@ t.test('all agents show the same log, with the origin of each change', { skip },
     writes.map(each => each.Before),
     [undefined, ...writes.slice(0, 14).map(each => each.After)],
   )
+  t.same([...new Set(writes.map(each => each.Actor.ClaimedUser))], ['ann'], 'relays pass on the claimed user')
   const origins = writes.map(each => `${Number((each.After as { Meta: { i: string } }).Meta.i) % 3} ${each.Actor.From}`)
   t.same([...new Set(origins)].sort(), ['0 127.0.0.1', '1 127.0.0.1', '2 node host'])
 })

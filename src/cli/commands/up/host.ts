@@ -190,9 +190,10 @@ export class Host {
     return this.path('agent', 'ca.pem')
   }
 
-  /** Returns a client with the management token. It ignores the user's variables, which may lead to another cluster. */
+  /** Returns a client with the management token. It ignores the variables that may lead to another cluster. */
   client(httpAddr = this.agentUrl): AgentClient {
-    return new AgentClient({ httpAddr, caFile: this.caFile, tokenFile: this.path('agent', 'management-token') }, { env: {} })
+    const env = { SUDO_USER: process.env['SUDO_USER'] }
+    return new AgentClient({ httpAddr, caFile: this.caFile, tokenFile: this.path('agent', 'management-token') }, { env })
   }
 
   /** The fixed addresses on which a process listens, with the flag that moves each. */

@@ -61,7 +61,7 @@ t.test('the user behind sudo is recorded as a claim, and cannot imitate other fi
   const env = { ISTHMUS_HTTP_ADDR: agent.url, ISTHMUS_HTTP_TOKEN: rootToken }
   await isthmus(['intention', 'create', 'web', 'api'], { env: { ...env, SUDO_USER: 'zoë' } })
   await isthmus(['intention', 'create', 'job', 'api'], { env: { ...env, SUDO_USER: 'x from 10.0.0.1\n' } })
-  await isthmus(['intention', 'create', 'ops', 'api'], { env: { ...env, SUDO_USER: undefined } })
+  await isthmus(['intention', 'create', 'ops', 'api'], { env: { ...env, SUDO_USER: '' } })
   t.strictSame(
     (await log('name=api')).map(each => each.Actor.ClaimedUser),
     ['zoë', 'x?from?10.0.0.1?', undefined],

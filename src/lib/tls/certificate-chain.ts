@@ -25,6 +25,12 @@ const signers = new WeakMap<X509Certificate, X509Certificate>()
 
 /** When the first certificate of the trusted path expires. Undefined if there is no trusted path. */
 export function chainExpiryMs(chain: readonly X509Certificate[], roots: readonly X509Certificate[], nowMs: number): number | undefined {
+  const path = trustedPath(chain, roots, nowMs)
+  return path && Math.min(...path.map(({ validTo }) => Date.parse(validTo)))
+}
+
+/** Returns the certificates from the leaf to its root. Undefined if there is no trusted path. */
+export function trustedPath(chain: readonly X509Certificate[], roots: readonly X509Certificate[], nowMs: number): X509Certificate[] | undefined {
   const leaf = chain[0]
   if (!leaf || !inDate(leaf, nowMs)) return undefined
   const issuers = chain.slice(1)
@@ -42,19 +48,18 @@ export function chainExpiryMs(chain: readonly X509Certificate[], roots: readonly
       return false
     }
   }
-  const expiryVia = (certificate: X509Certificate): number | undefined => {
-    const ownEnd = Date.parse(certificate.validTo)
+  const pathFrom = (certificate: X509Certificate): X509Certificate[] | undefined => {
     const root = roots.find(each => isValidLink(certificate, each))
-    if (root) return Math.min(ownEnd, Date.parse(root.validTo))
+    if (root) return [certificate, root]
     for (const issuer of issuers) {
       if (used.has(issuer) || !isValidLink(certificate, issuer)) continue
       used.add(issuer)
-      const end = expiryVia(issuer)
-      if (end !== undefined) return Math.min(ownEnd, end)
+      const rest = pathFrom(issuer)
+      if (rest) return [certificate, ...rest]
     }
     return undefined
   }
-  return expiryVia(leaf)
+  return pathFrom(leaf)
 }
 
 function inDate(certificate: X509Certificate, nowMs: number): boolean {

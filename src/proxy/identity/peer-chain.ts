@@ -11,7 +11,7 @@ import { peerLeaf } from '../../lib/tls/peer-leaf.ts'
 import { authenticate, readBundle, type RootsOf } from './peer-identity.ts'
 
 /** Maximum length of a chain, leaf included. A longer chain is treated as empty. */
-const maxChain = 8
+export const maxChain = 8
 
 const chains = new WeakMap<TLSSocket, { chain: X509Certificate[]; isPresented: boolean }>()
 /** Connections that `authenticatePeer` has accepted before. */
@@ -67,6 +67,11 @@ export function knownChain(socket: TLSSocket): X509Certificate[] {
   const chain = leaf ? [leaf, ...(knownIssuers.get(leaf.fingerprint256) ?? issuersByName.get(leaf.issuer) ?? [])] : []
   chains.set(socket, { chain, isPresented: false })
   return chain
+}
+
+/** Replaces the chain of the handshake for all later checks. The caller must have verified that the peer holds its key (renewal.ts). */
+export function replaceChain(socket: TLSSocket, chain: X509Certificate[]): void {
+  chains.set(socket, { chain, isPresented: true })
 }
 
 /** Returns the chain as the peer sent it. This function calls `getPeerX509Certificate`, which leaks memory. */

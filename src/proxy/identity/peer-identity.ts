@@ -19,7 +19,7 @@ export interface PeerIdentity {
   identity: Identity | undefined
   /** Leaf first. Issuers may be left out if a root has signed the leaf (peer-chain.ts). */
   chain: readonly X509Certificate[]
-  /** Wall-clock time at which the first certificate of the verified path expires, and with it this identity. */
+  /** Wall-clock time at which the first certificate of the verified path expires, and with it this identity. See renewal.ts. */
   validUntilMs: number
 }
 

@@ -1,6 +1,6 @@
 /**
  * Accepts mTLS connections for a sidecar or a gateway: runs the handshake, authenticates the caller, and closes connections whose
- * certificates have expired. Only authenticated callers are served, unless the owner supplies `authenticateAndServe`, as the gateway does
+ * certificates have expired without a renewal (renewal.ts). Only authenticated callers are served, unless the owner supplies `authenticateAndServe`, as the gateway does
  * for guests. A drain also applies to callers that connect after it began.
  */
 import type { Socket } from 'node:net'
@@ -18,6 +18,7 @@ import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import type { HandshakeTrust } from './handshake-trust.ts'
 import { authenticatePeer } from './peer-chain.ts'
 import type { PeerIdentity, RootsOf } from './peer-identity.ts'
+import { renewCertificates } from './renewal.ts'
 import { contextKey, contextOptions, type PresentedCertificate } from './tls.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
@@ -56,6 +57,8 @@ interface MeshAuthentication<C> {
   rootsOf(socket: TLSSocket): RootsOf | undefined
   /** Starts to serve an authenticated caller. Returning undefined closes the connection. */
   serve(socket: TLSSocket, tlsPeer: PeerIdentity): C | undefined
+  /** Checks a renewed certificate. `serve` must check the certificate of the handshake. */
+  isRevoked?(tlsPeer: PeerIdentity): boolean
 }
 
 interface OwnAuthentication<C> {
@@ -251,9 +254,29 @@ export class TlsServer<C extends Accepted> {
       logger.debug({ door: direction, reason: result.reason, remote: socket.remoteAddress }, 'caller refused')
       return undefined
     }
-    if (this.#nowMs() < result.tlsPeer.validUntilMs) return authentication.serve(socket, result.tlsPeer)
-    this.#countRefused('tls', socket, 'CERT_HAS_EXPIRED')
-    return undefined
+    const { tlsPeer } = result
+    if (this.#nowMs() >= tlsPeer.validUntilMs) {
+      this.#countRefused('tls', socket, 'CERT_HAS_EXPIRED')
+      return undefined
+    }
+    const caller = authentication.serve(socket, tlsPeer)
+    if (caller) this.#allowRenewal(caller, tlsPeer, authentication)
+    return caller
+  }
+
+  #allowRenewal({ socket, served }: C, tlsPeer: PeerIdentity, authentication: MeshAuthentication<C>): void {
+    if (served.proofs === undefined) return
+    const { logger, direction } = this.#options
+    renewCertificates(socket, served.proofs, {
+      role: 'server',
+      tlsPeer,
+      own: () => this.#settings!.identity,
+      nowMs: () => this.#nowMs(),
+      rootsOf: (realm, trustDomain) => authentication.rootsOf(socket)?.(realm, trustDomain),
+      refusalOf: renewed => (authentication.isRevoked?.(renewed) ? 'it is revoked' : undefined),
+      drain: () => served.drain(),
+      warn: text => logger.warn({ door: direction }, text),
+    })
   }
 
   /**

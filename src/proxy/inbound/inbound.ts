@@ -181,6 +181,7 @@ export class Inbound {
         return roots && (realm => (roots.has(realm) ? readBundle(roots.get(realm)!.pems) : undefined))
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
+      isRevoked: tlsPeer => this.#isRevoked(tlsPeer),
       cpuBudget: options.callerBudget,
       helloWasRead: false,
       isDraining: ({ port }) => port === undefined && this.#options.binding()?.plan.self.draining === true,

@@ -1,4 +1,6 @@
 /** Controls a connection that is being served, without knowing its protocol. */
+import type { ProofChannel } from './proof-channel.ts'
+
 export interface ServedConnection {
   /**
    * True if only the end of the connection marks the end of the data that the client is receiving. Such a connection must be aborted with a
@@ -9,6 +11,8 @@ export interface ServedConnection {
   readonly isIdle?: boolean
   /** Bytes of an incomplete or waiting request that were read from the client and not forwarded yet. */
   readonly bufferedBytes?: number
+  /** Set if the protocol can carry proofs of renewed certificates. */
+  readonly proofs?: ProofChannel
   /** Authorizes open requests and tunnels again, and closes those that are no longer allowed. Called when the plan has changed. */
   reauthorize(): void
   /** Asks the client to send further requests on another connection. */

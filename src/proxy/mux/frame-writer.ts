@@ -12,6 +12,14 @@ export class FrameWriter extends FrameBatcher {
     this.filled(batch, headerBytes, 1)
   }
 
+  proof(payload: Buffer): void {
+    if (this.ending) return
+    const batch = this.batchFor(headerBytes + payload.length)
+    writeHeader(batch.bytes, batch.length, frame.proof, 0, 0, payload.length)
+    batch.bytes.set(payload, batch.length + headerBytes)
+    this.filled(batch, headerBytes + payload.length, 1)
+  }
+
   /** Writes the bytes [start, end) in as few frames as possible. `flags` belong to the first one. Text is latin1. */
   data(flags: number, streamId: number, data: string | Buffer, start: number, end: number): void {
     let at = start

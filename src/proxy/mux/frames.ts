@@ -5,9 +5,9 @@ export const headerBytes = 12
 
 /**
  * Frame types. The header field `length` is the payload size of a data frame, the increment of a window frame, an opaque value of a ping,
- * and the code of a go-away. `fence` is an extension (io/fence.ts).
+ * and the code of a go-away. `fence` (io/fence.ts) and `proof` (io/proof-channel.ts) are extensions; a proof has a payload.
  */
-export const frame = { data: 0, window: 1, ping: 2, goAway: 3, fence: 4 } as const
+export const frame = { data: 0, window: 1, ping: 2, goAway: 3, fence: 4, proof: 5 } as const
 
 /** `request` is an extension, which earlier releases ignore. It marks the first frame of each HTTP request, because streams are reused. */
 export const flag = { syn: 1, ack: 2, fin: 4, rst: 8, request: 16 } as const

@@ -35,6 +35,7 @@ export function serveMux(socket: TLSSocket, handler: MuxHandler): ServedConnecti
   allowFencing(session, socket)
   if (!handler.carriesTcp) session.offerFencing()
   return {
+    proofs: session.proofs,
     reauthorize: () => {
       for (const served of streams.values()) served.reauthorize()
     },

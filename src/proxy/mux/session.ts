@@ -7,6 +7,7 @@ import type { Duplex } from 'node:stream'
 import { ChurnMap } from '../../lib/collections/churn.ts'
 import { readDirectly } from '../../lib/node-internals/socket-reads.ts'
 import { chargeSession, type BufferAccount, type BufferingSession } from '../io/buffer-budget.ts'
+import { ProofChannel } from '../io/proof-channel.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { readUint32 } from '../io/uint32.ts'
 import { LinkMonitor } from '../link/link-monitor.ts'
@@ -46,9 +47,9 @@ const maxStreamId = 0xffff_fffd
  * Opaque values of pings. `timed` measures the round-trip time, and `goAway` follows a go-away. Other kinds of pong are sent without a ping,
  * so other yamux implementations ignore them. A `progress` pong acknowledges data. A pong with a stream id gives back unused window of that
  * stream, and its value is the number of bytes. A `fencing` pong announces that the server counts requests, and accepts fence frames.
- * `quiet` and `awake` announce how closely a reverse session is watched.
+ * `quiet` and `awake` announce how closely a reverse session is watched. `proofs` announces that proof frames are accepted.
  */
-const pingValue = { timed: 0, goAway: 1, progress: 3, fencing: 4, quiet: 5, awake: 6 } as const
+const pingValue = { timed: 0, goAway: 1, progress: 3, fencing: 4, quiet: 5, awake: 6, proofs: 7 } as const
 /** Window updates below this size count as idle frames. */
 const smallWindow = 4096
 
@@ -56,6 +57,10 @@ export class MuxSession implements Watched, BufferingSession {
   readonly socket: Duplex
   readonly link: LinkMonitor
   readonly tuner: WindowTuner
+  readonly proofs = new ProofChannel({
+    sendOffer: () => this.control(frame.ping, flag.ack, 0, pingValue.proofs),
+    sendProof: proof => this.writer.proof(proof),
+  })
   fault: MuxFault = ''
   /** Either side has sent a go-away. */
   leaving = false
@@ -366,7 +371,8 @@ export class MuxSession implements Watched, BufferingSession {
         const size = this.dataLeft < end - at ? this.dataLeft : end - at
         this.dataLeft -= size
         at += size
-        this.current?.receive(chunk, at - size, at)
+        if (this.current) this.current.receive(chunk, at - size, at)
+        else this.proofs.receive(chunk, at - size, at)
         if (this.dataLeft === 0) this.dataFrameEnd()
         continue
       }
@@ -403,6 +409,10 @@ export class MuxSession implements Watched, BufferingSession {
       case frame.fence:
         if (this.onFence === undefined) return this.fail('protocol')
         return this.allowIdleFrame() ? this.onFence(streamId, length) : undefined
+      case frame.proof:
+        if (!this.proofs.begin(length)) return this.fail('protocol')
+        if (this.allowIdleFrame()) this.dataLeft = length
+        return
       default:
         return this.fail('protocol')
     }
@@ -414,6 +424,7 @@ export class MuxSession implements Watched, BufferingSession {
     else if (streamId !== 0) {
       if (this.streams.get(streamId)?.window.giveBack(value) === false) this.fail('window exceeded')
     } else if (value === pingValue.timed) this.link.pong()
+    else if (value === pingValue.proofs) this.proofs.offerReceived()
     else if (value === pingValue.fencing) this.fencesRequests ||= this.options.role === 'client'
     else if (value === pingValue.quiet || value === pingValue.awake) this.options.onQuiet?.(value === pingValue.quiet)
     else if (value === pingValue.goAway && this.leaving) {

@@ -9,7 +9,7 @@ import { dialer } from '../../lib/dial/dialer.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import { useSharedBuffer, socketOptions } from '../../lib/node-internals/socket-reads.ts'
 import { authenticatePeer, knownChain } from '../identity/peer-chain.ts'
-import { dateFault, type PeerIdentity } from '../identity/peer-identity.ts'
+import { dateFault, type PeerIdentity, type RootsOf } from '../identity/peer-identity.ts'
 
 const wrongIdentity: DialFailure = { ok: false, reason: 'identity', reset: 'remote connection failure' }
 
@@ -77,7 +77,11 @@ export function serverIdentity(
   socket: TLSSocket,
   target: Pick<TlsTarget, 'trustDomain' | 'spiffeIds' | 'roots'>,
 ): PeerIdentity | undefined {
-  // The partition is ignored here, because the accepted SPIFFE IDs include it.
-  const made = authenticatePeer(socket, (_, domain) => (domain === target.trustDomain ? target.roots : undefined))
+  const made = authenticatePeer(socket, (_, domain) => serverRoots(domain, target))
   return made.ok && target.spiffeIds.has(made.tlsPeer.uri) ? made.tlsPeer : undefined
+}
+
+/** The partition is ignored here, because the accepted SPIFFE IDs include it. */
+export function serverRoots(trustDomain: string, target: Pick<TlsTarget, 'trustDomain' | 'roots'>): ReturnType<RootsOf> {
+  return trustDomain === target.trustDomain ? target.roots : undefined
 }

@@ -14,11 +14,13 @@ import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
-import { dialTls, serverIdentity, type TlsTarget } from './dial.ts'
+import { dialTls, serverIdentity, serverRoots, type TlsTarget } from './dial.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
+import type { MuxSession } from '../mux/session.ts'
 import { MuxStream } from '../mux/stream.ts'
 import { readBundle } from '../identity/peer-identity.ts'
+import { renewCertificates } from '../identity/renewal.ts'
 import type { Opened } from './connection-pool.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import { muxProtocol, tcpMuxProtocol, tcpProtocols, type ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
@@ -83,7 +85,9 @@ export class UpstreamDialer {
   readonly #outside: OutsideDialer | undefined
   readonly #dateWarning: DateWarning
   readonly #dials: { ok: { count: number }; failed: { count: number }; identity: { count: number } }
+  readonly #logger: Logger | undefined
   #plan!: UpstreamPlan
+  #identity!: ProxyIdentity
   #dialedAtMs = -Infinity
   #refusedSinceMs: number | undefined
   #plainTcpUntilMs = 0
@@ -102,6 +106,7 @@ export class UpstreamDialer {
     this.#outside = outside
     this.cpuBudget = cpuBudget
     this.#contexts = contexts
+    this.#logger = logger
     this.#dateWarning = new DateWarning(logger)
     this.#dials = {
       ok: metrics.dials(name, 'ok'),
@@ -114,6 +119,7 @@ export class UpstreamDialer {
   update(plan: UpstreamPlan, identity: ProxyIdentity): void {
     const { key, context } = this.#contexts.get(identity, plan.rootPems)
     const { sni } = plan.resource
+    this.#identity = identity
     this.target = {
       sni,
       trustDomain: plan.trustDomain,
@@ -144,6 +150,24 @@ export class UpstreamDialer {
   /** True if the current roots verify the server of this stream, whichever service it is. */
   trusts(stream: ByteStream | Socket): boolean {
     return this.accepts(stream, { ...this.target, spiffeIds: { has: () => true } })
+  }
+
+  /** Keeps the session of a new connection open while both ends renew their certificates. */
+  withRenewal<C extends { session: MuxSession; drain(): void }>(connection: C): C {
+    const socket = connection.session.socket as TLSSocket
+    const tlsPeer = serverIdentity(socket, this.target)
+    if (tlsPeer === undefined) socket.destroy()
+    else
+      renewCertificates(socket, connection.session.proofs, {
+        role: 'client',
+        tlsPeer,
+        own: () => this.#identity,
+        rootsOf: (_, trustDomain) => serverRoots(trustDomain, this.target),
+        refusalOf: ({ uri }) => (this.target.spiffeIds.has(uri) ? undefined : 'the upstream no longer accepts its SPIFFE ID'),
+        drain: () => connection.drain(),
+        warn: text => this.#logger?.warn({ upstream: this.#plan.name }, text),
+      })
+    return connection
   }
 
   multiplexesTcp(endpoint?: Endpoint): boolean {

@@ -107,11 +107,11 @@ export class Upstream {
       this.#http2 = poolOf((socket, facts) => sibling(new Channel(socket, facts, upstreamChannelLimits, http2Limits), socket))
     } else if (plan.resource.protocol === 'http') {
       this.#http1 = poolOf((socket, facts) =>
-        alpnOf(socket) === muxProtocol ? sibling(new MuxConnection(socket, facts, timers), socket) : new Http1Connection(socket, facts),
+        alpnOf(socket) === muxProtocol ? sibling(this.#dialer.withRenewal(new MuxConnection(socket, facts, timers)), socket) : new Http1Connection(socket, facts),
       )
     } else {
       const paths = { siblings: this.#siblings, hasOtherInstances: () => (this.#plan.instances ?? 1) > 1 }
-      this.#tcp = poolOf((socket, facts) => sibling(new TcpSession(socket, facts, timers, this.#dialer.gateways && paths), socket), {
+      this.#tcp = poolOf((socket, facts) => sibling(this.#dialer.withRenewal(new TcpSession(socket, facts, timers, this.#dialer.gateways && paths)), socket), {
         ...limits,
         ...tcpPoolLimits,
       })

@@ -1,6 +1,6 @@
 /**
- * The reverse sessions that this gateway keeps open to one gateway address of a peer. Only the peer opens streams on them. A session is
- * replaced before either certificate of its handshake expires, and the old session closes after its last stream.
+ * The reverse sessions that this gateway keeps open to one gateway address of a peer. Only the peer opens streams on them. Unless the peer
+ * accepts renewed certificates (identity/renewal.ts), a session is replaced before either certificate of its handshake expires.
  * While there are no calls, the link is quiet: it has one session with few pings. The peer is told, so that it confirms the path first.
  */
 import { randomBytes } from 'node:crypto'
@@ -12,7 +12,7 @@ import type { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TimerWheel, Watched } from '../../io/timer-wheel.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'
-import { dialGateway, gatewayOf, sessionProtocol, type PeerTls } from './handshake.ts'
+import { dialGateway, gatewayOf, renewDialled, sessionProtocol, type PeerTls } from './handshake.ts'
 import { dialledSession, reverseLimits } from './limits.ts'
 import { StreamActivity } from './stream-activity.ts'
 
@@ -111,7 +111,7 @@ export class DialledSessions implements Watched {
   check(nowMs: number): void {
     const isRetired = nowMs >= this.#retireAtMs
     for (const { session, validUntilMs } of this.#sessions) {
-      if (Date.now() >= validUntilMs) session.destroy()
+      if (Date.now() >= validUntilMs && !session.proofs.isAgreed) session.destroy()
       else if (isRetired) session.goAway()
     }
     if (isRetired && this.#sessions.size === 0) return this.close()
@@ -161,7 +161,7 @@ export class DialledSessions implements Watched {
 
   /** The usable sessions that are not yet due for renewal, oldest first. */
   #good(): Dialled[] {
-    return [...this.#sessions].filter(({ session, renewAtMs }) => isUsable(session) && Date.now() < renewAtMs)
+    return [...this.#sessions].filter(({ session, renewAtMs }) => isUsable(session) && (session.proofs.isAgreed || Date.now() < renewAtMs))
   }
 
   #redialMs(nowMs: number): number {
@@ -189,11 +189,12 @@ export class DialledSessions implements Watched {
       const server = this.#isClosed || this.#wanted === 0 ? undefined : gatewayOf(dialled.stream, tls().roots)
       if (server === undefined || dialled.stream.alpnProtocol !== sessionProtocol) return void dialled.stream.destroy()
       this.#lost = this.#lost.filter(each => each !== replaces)
-      this.#add(dialled.stream, name.number, Math.min(server.validUntilMs, used.identity.validBeforeMs))
+      const session = this.#add(dialled.stream, name.number, Math.min(server.validUntilMs, used.identity.validBeforeMs))
+      renewDialled(session, server, this.#options)
     })
   }
 
-  #add(socket: TLSSocket, number: number, validUntilMs: number): void {
+  #add(socket: TLSSocket, number: number, validUntilMs: number): MuxSession {
     const { timers, onStream, outageToleranceMs } = this.#options
     this.#options.onSocket?.(socket)
     const session = new MuxSession(socket, {
@@ -218,9 +219,10 @@ export class DialledSessions implements Watched {
     const renewAtMs = Date.now() + Math.max(refusedWithinMs, (validUntilMs - Date.now()) * 0.8)
     const dialled: Dialled = { session, number, openedMs: performance.now(), renewAtMs, validUntilMs }
     this.#sessions.add(dialled)
-    if (this.#isRefused) return
+    if (this.#isRefused) return session
     // Replace the other lost sessions now: dials that are still pending began while the peer was unreachable.
     for (const replaces of this.#lost.splice(0, Math.max(0, this.#wanted - this.#good().length))) this.#dial(replaces)
+    return session
   }
 
   #closed(dialled: Dialled): void {

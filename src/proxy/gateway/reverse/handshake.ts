@@ -9,8 +9,11 @@ import type { Dialed } from '../../../lib/dial/connect.ts'
 import { trustDomainOf } from '../../../mesh/names/spiffe.ts'
 import type { RootsPlan } from '../../../mesh/plan/plan.ts'
 import { authenticatePeer } from '../../identity/peer-chain.ts'
-import { readBundle, type PeerIdentity } from '../../identity/peer-identity.ts'
+import { readBundle, type PeerIdentity, type RootsOf } from '../../identity/peer-identity.ts'
+import { renewCertificates } from '../../identity/renewal.ts'
 import type { ClientContexts, ProxyIdentity } from '../../identity/tls.ts'
+import type { MuxSession } from '../../mux/session.ts'
+import type { FailureLog } from '../../telemetry/failure-log.ts'
 import { dialTls } from '../../upstream/dial.ts'
 
 export const sessionProtocol = 'isthmus-reverse/1'
@@ -54,8 +57,24 @@ export function parseReverseServerName(sni: string, trustDomain: string): Sessio
 
 /** The identity of the other end, if that is a mesh gateway of this peer. */
 export function gatewayOf(socket: TLSSocket, roots: RootsPlan): PeerIdentity | undefined {
-  const made = authenticatePeer(socket, realm => (realm === roots.realm ? readBundle(roots.pems) : undefined))
+  const made = authenticatePeer(socket, realm => rootsFor(realm, roots))
   return made.ok && made.tlsPeer.identity?.kind === 'mesh-gateway' ? made.tlsPeer : undefined
+}
+
+function rootsFor(realm: string, roots: RootsPlan): ReturnType<RootsOf> {
+  return realm === roots.realm ? readBundle(roots.pems) : undefined
+}
+
+/** Keeps a dialled session open while both gateways renew their certificates. */
+export function renewDialled(session: MuxSession, server: PeerIdentity, { tls, failures }: { tls: () => PeerTls; failures: FailureLog }): void {
+  renewCertificates(session.socket as TLSSocket, session.proofs, {
+    role: 'client',
+    tlsPeer: server,
+    own: () => tls().identity,
+    rootsOf: realm => rootsFor(realm, tls().roots),
+    drain: () => session.goAway(),
+    warn: text => failures.report('warn', '', text),
+  })
 }
 
 export interface PeerTls {

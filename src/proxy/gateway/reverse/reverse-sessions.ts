@@ -274,7 +274,7 @@ export class ReverseSessions {
         Math.random() * Math.min(this.#peers.size * reverseLimits.handshakeMs, reverseLimits.spreadMs),
       ).unref()
     }
-    return { socket, tlsPeer, peer, served: { reauthorize: () => {}, drain } }
+    return { socket, tlsPeer, peer, served: { proofs: session.proofs, reauthorize: () => {}, drain } }
   }
 }
 

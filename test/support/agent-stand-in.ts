@@ -31,6 +31,8 @@ export class AgentStandIn {
   readonly ways: unknown[] = []
   /** Of an agent that is not a server: how long ago a server confirmed what it sends. While that is not 0, it has no certificate signed. */
   ageMs: number | undefined
+  /** Lifetime of the certificates that it signs. */
+  leafDays = 3
   /** Signs this SPIFFE id instead of that of the proxy. */
   signAs: string | undefined
 
@@ -100,9 +102,12 @@ export class AgentStandIn {
     }
     const certPem = await this.#mint.sign(this.root, (JSON.parse(body) as { CSR: string }).CSR, {
       san: `URI:${this.signAs ?? self.spiffeId}`,
+      days: this.leafDays,
     })
     this.signed += 1
     const now = Date.now()
-    response.end(JSON.stringify({ CertPEM: certPem, SpiffeID: self.spiffeId, ValidAfterMs: now, ValidBeforeMs: now + 3 * 86_400_000 }))
+    response.end(
+      JSON.stringify({ CertPEM: certPem, SpiffeID: self.spiffeId, ValidAfterMs: now, ValidBeforeMs: now + this.leafDays * 86_400_000 }),
+    )
   }
 }

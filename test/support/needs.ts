@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { existsSync } from 'node:fs'
+import { existsSync, readdirSync } from 'node:fs'
 import { createServer } from 'node:net'
 
 type Skip = string | false
@@ -43,4 +43,10 @@ export async function needsNoRouteTo(address: string): Promise<Skip> {
   } finally {
     socket.close()
   }
+}
+
+/** Debian keeps the server programs of PostgreSQL off the PATH. */
+export function addPostgresToPath(): void {
+  const debian = '/usr/lib/postgresql'
+  if (existsSync(debian)) process.env['PATH'] += `:${debian}/${readdirSync(debian).at(-1)}/bin`
 }

@@ -30,7 +30,11 @@ export function chainExpiryMs(chain: readonly X509Certificate[], roots: readonly
 }
 
 /** Returns the certificates from the leaf to its root. Undefined if there is no trusted path. */
-export function trustedPath(chain: readonly X509Certificate[], roots: readonly X509Certificate[], nowMs: number): X509Certificate[] | undefined {
+export function trustedPath(
+  chain: readonly X509Certificate[],
+  roots: readonly X509Certificate[],
+  nowMs: number,
+): X509Certificate[] | undefined {
   const leaf = chain[0]
   if (!leaf || !inDate(leaf, nowMs)) return undefined
   const issuers = chain.slice(1)

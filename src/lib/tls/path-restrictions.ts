@@ -15,12 +15,18 @@ interface Parsed {
 }
 
 const { ecdsaWithSha256, ecdsaWithSha384, ecdsaWithSha512, rsaWithSha256, rsaWithSha384, rsaWithSha512 } = oids
-const strongSignatures: string[] = [ecdsaWithSha256, ecdsaWithSha384, ecdsaWithSha512, rsaWithSha256, rsaWithSha384, rsaWithSha512]
-const strongCurves = ['prime256v1', 'secp384r1', 'secp521r1']
+const strongSignatures = new Set<string>([ecdsaWithSha256, ecdsaWithSha384, ecdsaWithSha512, rsaWithSha256, rsaWithSha384, rsaWithSha512])
+const strongCurves = new Set<string>(['prime256v1', 'secp384r1', 'secp521r1'])
 const minRsaBits = 2048
-const evaluatedExtensions: string[] = [oids.basicConstraints, oids.keyUsage, oids.extendedKeyUsage, oids.subjectAltName]
+const evaluatedExtensions = new Set<string>([oids.basicConstraints, oids.keyUsage, oids.extendedKeyUsage, oids.subjectAltName])
 /** OpenSSL enforces these even if they are not critical: name constraints, Netscape's certificate type, and those of RFC 3779 and 3820. */
-const enforcedExtensions = [oids.nameConstraints, '2.16.840.1.113730.1.1', '1.3.6.1.5.5.7.1.7', '1.3.6.1.5.5.7.1.8', '1.3.6.1.5.5.7.1.14']
+const enforcedExtensions = new Set<string>([
+  oids.nameConstraints,
+  '2.16.840.1.113730.1.1',
+  '1.3.6.1.5.5.7.1.7',
+  '1.3.6.1.5.5.7.1.8',
+  '1.3.6.1.5.5.7.1.14',
+])
 const digitalSignatureBit = 0x80
 
 /**
@@ -32,7 +38,7 @@ export function restrictionProblem(path: Path, purpose: Purpose, verified: Path)
     const parsed = parse(certificate)
     if (parsed === undefined) return 'a certificate is malformed'
     const isAnchor = depth === path.length - 1
-    if (!hasStrongKey(certificate) || !(isAnchor || strongSignatures.includes(parsed.signatureAlgorithm)))
+    if (!hasStrongKey(certificate) || !(isAnchor || strongSignatures.has(parsed.signatureAlgorithm)))
       return 'a key or a signature algorithm is weak or not supported'
     if (!allowsPurpose(parsed, purpose) || (depth === 0 && !maySign(parsed))) return `its key usage does not allow ${purpose}`
     const issuersBelow = path.slice(1, depth).filter(each => each.subject !== each.issuer)
@@ -61,7 +67,7 @@ function parse({ raw }: X509Certificate): Parsed | undefined {
 
 function hasStrongKey({ publicKey }: X509Certificate): boolean {
   const { namedCurve = '', modulusLength = 0 } = publicKey.asymmetricKeyDetails ?? {}
-  return publicKey.asymmetricKeyType === 'rsa' ? modulusLength >= minRsaBits : strongCurves.includes(namedCurve)
+  return publicKey.asymmetricKeyType === 'rsa' ? modulusLength >= minRsaBits : strongCurves.has(namedCurve)
 }
 
 function allowsPurpose({ extensions }: Parsed, purpose: Purpose): boolean {
@@ -88,7 +94,7 @@ function maxPathLength({ extensions }: Parsed): number {
 function otherRestrictions(path: Path): string {
   const restrictions = path.map(certificate =>
     [...(parse(certificate)?.extensions ?? [])]
-      .filter(([id, { isCritical }]) => (isCritical && !evaluatedExtensions.includes(id)) || enforcedExtensions.includes(id))
+      .filter(([id, { isCritical }]) => (isCritical && !evaluatedExtensions.has(id)) || enforcedExtensions.has(id))
       .map(([id, { isCritical, value }]) => [id, isCritical, value.toString('hex')]),
   )
   const top = restrictions.findLastIndex(each => each.length > 0)

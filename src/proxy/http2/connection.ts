@@ -10,6 +10,7 @@ import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import type { HttpConnection } from '../http1/connection.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { allowFencing } from '../io/fence.ts'
+import type { ProofChannel } from '../io/proof-channel.ts'
 import { windowBudget } from '../link/stream-window.ts'
 import { bad, refusalOf, tlsHandshakeRecord } from '../http1/refusals.ts'
 import { localReply as http1LocalReply } from '../http1/writer.ts'
@@ -77,6 +78,10 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
 
   get isUnframed(): boolean {
     return this.http1?.isUnframed === true
+  }
+
+  get proofs(): ProofChannel | undefined {
+    return (this.socket as TLSSocket).alpnProtocol === isthmusHttp2 ? this.session?.proofs : undefined
   }
 
   get isIdle(): boolean {

@@ -6,9 +6,8 @@
 import type { RootsPlan, SidecarPlan } from '../../mesh/plan/plan.ts'
 import { isInternalSni, peerOfSni } from '../../mesh/names/sni.ts'
 import { peekServerName } from './sni-peek.ts'
-import { isthmusHttp2 } from '../http2/alpn.ts'
 import { readBundle } from './peer-identity.ts'
-import { muxProtocol, tcpMuxProtocol } from './tls.ts'
+import { ownProtocols } from './tls.ts'
 
 export interface HandshakeTrust {
   /**
@@ -21,7 +20,6 @@ export interface HandshakeTrust {
 
 /** Groups of callers that share a TLS context. Each peer also has a group, with the peer's name. */
 const groups = { local: '', all: '*' } as const
-const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
 /**
  * TLS allows 64 KiB for the names of accepted roots, which is about 1,200 roots. With more, every handshake would fail, so a peer must then
  * send its external server name to get its roots.

@@ -1,5 +1,5 @@
 /**
- * Lets a multiplexed session outlive the certificates of its handshake. When this proxy gets a new certificate, it proves that on the
+ * Lets a session between isthmus proxies outlive the certificates of its handshake. When this proxy gets a new certificate, it proves that on the
  * session (certificate-proof.ts). A proof of the other end is checked like a handshake, and its certificate then replaces the previous one
  * for every later check: expiry, revocations and changed roots. Without an accepted proof, the session closes when the previous
  * certificate expires, which is how a peer cuts off an evicted workload.
@@ -24,7 +24,7 @@ const renewalLimits = {
   drainBeforeMs: 300_000,
 } as const
 
-const renewalTimers = new TimerWheel(undefined, 1000)
+export const renewalTimers = new TimerWheel(undefined, 1000)
 
 export interface RenewalOptions {
   role: TlsRole
@@ -47,9 +47,7 @@ export function renewCertificates(socket: TLSSocket, proofs: ProofChannel, optio
   if (socket.destroyed) return
   // The exporter of TLS 1.2 is unique to a connection only with an extension whose use Node does not report (RFC 7627).
   if (socket.getProtocol() === 'TLSv1.3') proofs.offer()
-  const renewal = new Renewal(socket, proofs, options)
-  renewalTimers.add(renewal)
-  socket.once('close', () => renewalTimers.delete(renewal))
+  renewalTimers.add(new Renewal(socket, proofs, options))
 }
 
 class Renewal implements Watched {
@@ -69,7 +67,7 @@ class Renewal implements Watched {
   }
 
   check(nowMs: number): void {
-    if (this.#socket.destroyed) return
+    if (this.#socket.destroyed) return renewalTimers.delete(this)
     try {
       if (this.#proofs.isAgreed) this.#prove()
       if (this.#proofs.received && nowMs >= this.#pausedUntilMs) this.#checkProof(this.#proofs.received, nowMs)
@@ -122,7 +120,9 @@ class Renewal implements Watched {
     const { uri, validUntilMs } = this.#options.tlsPeer
     if (this.#isDrained || Date.now() < validUntilMs - renewalLimits.drainBeforeMs) return
     this.#isDrained = true
-    this.#options.warn(`refused the renewed certificate of ${uri}: ${reason}. Its connection closes at ${new Date(validUntilMs).toISOString()}`)
+    this.#options.warn(
+      `refused the renewed certificate of ${uri}: ${reason}. Its connection closes at ${new Date(validUntilMs).toISOString()}`,
+    )
     this.#options.drain()
   }
 

@@ -84,6 +84,8 @@ export class ClientContexts {
 export const muxProtocol = 'isthmus-mux/1'
 /** ALPN protocol with the framing of `muxProtocol`, where each stream carries one TCP connection. */
 export const tcpMuxProtocol = 'isthmus-tcp-mux/1'
+/** The ALPN protocols of sessions between isthmus proxies. */
+export const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
 /**
  * The ALPN protocols that a caller offers to a TCP service. An isthmus proxy that knows neither selects the first, which means no
  * multiplexing.

@@ -1,9 +1,10 @@
 /**
- * Carries certificate proofs (identity/renewal.ts) over a multiplexed session. Each end offers to receive them in a form that earlier
+ * Carries certificate proofs (identity/renewal.ts) over a multiplexed or HTTP/2 session. Each end offers to receive them in a form that earlier
  * releases ignore, and a proof is sent only after the other end's offer. At most two proofs are buffered: the latest complete one, and the
  * one that is arriving.
  */
 
+/** A proof fits into the largest HTTP/2 frame that every implementation accepts. */
 export const maxProofBytes = 16 * 1024
 
 interface ProofFrames {
@@ -40,14 +41,14 @@ export class ProofChannel {
     this.isAgreed = this.hasOffered
   }
 
-  /** Begins to receive a proof. Returns false if that violates the protocol. */
+  /** Begins to receive a proof. Returns false if none was agreed on, or if the length is out of bounds. */
   begin(length: number): boolean {
     if (!this.isAgreed || length === 0 || length > maxProofBytes) return false
     this.arriving = { bytes: Buffer.alloc(length), length: 0 }
     return true
   }
 
-  /** Receives payload that belongs to no open stream. It is discarded unless a proof has begun. */
+  /** Receives the next bytes of the proof. They are discarded unless a proof has begun. */
   receive(chunk: Buffer, start: number, end: number): void {
     const { arriving } = this
     if (arriving === undefined) return

@@ -12,7 +12,7 @@ export interface ServedConnection {
   /** Bytes of an incomplete or waiting request that were read from the client and not forwarded yet. */
   readonly bufferedBytes?: number
   /** Set if the protocol can carry proofs of renewed certificates. */
-  readonly proofs?: ProofChannel
+  readonly proofs?: ProofChannel | undefined
   /** Authorizes open requests and tunnels again, and closes those that are no longer allowed. Called when the plan has changed. */
   reauthorize(): void
   /** Asks the client to send further requests on another connection. */

@@ -17,13 +17,13 @@ import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { dialTls, serverIdentity, serverRoots, type TlsTarget } from './dial.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
-import type { MuxSession } from '../mux/session.ts'
+import type { ProofChannel } from '../io/proof-channel.ts'
 import { MuxStream } from '../mux/stream.ts'
 import { readBundle } from '../identity/peer-identity.ts'
 import { renewCertificates } from '../identity/renewal.ts'
 import type { Opened } from './connection-pool.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
-import { muxProtocol, tcpMuxProtocol, tcpProtocols, type ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
+import { muxProtocol, ownProtocols, tcpMuxProtocol, tcpProtocols, type ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { headStartMs, raceDials } from './dial-race.ts'
 import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
@@ -153,21 +153,19 @@ export class UpstreamDialer {
   }
 
   /** Keeps the session of a new connection open while both ends renew their certificates. */
-  withRenewal<C extends { session: MuxSession; drain(): void }>(connection: C): C {
-    const socket = connection.session.socket as TLSSocket
+  allowRenewal(socket: Socket, connection: { session: { proofs: ProofChannel }; drain(): void }): void {
+    if (!(socket instanceof TLSSocket) || this.#outside || !ownProtocols.includes(alpnOf(socket))) return
     const tlsPeer = serverIdentity(socket, this.target)
-    if (tlsPeer === undefined) socket.destroy()
-    else
-      renewCertificates(socket, connection.session.proofs, {
-        role: 'client',
-        tlsPeer,
-        own: () => this.#identity,
-        rootsOf: (_, trustDomain) => serverRoots(trustDomain, this.target),
-        refusalOf: ({ uri }) => (this.target.spiffeIds.has(uri) ? undefined : 'the upstream no longer accepts its SPIFFE ID'),
-        drain: () => connection.drain(),
-        warn: text => this.#logger?.warn({ upstream: this.#plan.name }, text),
-      })
-    return connection
+    if (tlsPeer === undefined) return void socket.destroy()
+    renewCertificates(socket, connection.session.proofs, {
+      role: 'client',
+      tlsPeer,
+      own: () => this.#identity,
+      rootsOf: (_, trustDomain) => serverRoots(trustDomain, this.target),
+      refusalOf: ({ uri }) => (this.target.spiffeIds.has(uri) ? undefined : 'the upstream no longer accepts its SPIFFE ID'),
+      drain: () => connection.drain(),
+      warn: text => this.#logger?.warn({ upstream: this.#plan.name }, text),
+    })
   }
 
   multiplexesTcp(endpoint?: Endpoint): boolean {

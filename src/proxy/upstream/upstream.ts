@@ -102,16 +102,19 @@ export class Upstream {
     const outageToleranceMs = () => parts.outageToleranceMs?.() ?? (this.#isLocalTcp ? linkLimits.localTcpToleranceMs : undefined)
     const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection'], own = limits) =>
       new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, staysWarm, connection }, own, timers)
-    const sibling = <C extends Sibling>(made: C, socket: Socket) => (this.#dialer.gateways ? this.#siblings.add(made, socket) : made)
+    const sibling = <C extends Sibling & (Channel | MuxConnection | TcpSession)>(made: C, socket: Socket) => {
+      this.#dialer.allowRenewal(socket, made)
+      return this.#dialer.gateways ? this.#siblings.add(made, socket) : made
+    }
     if (isHttp2(plan.resource.protocol)) {
       this.#http2 = poolOf((socket, facts) => sibling(new Channel(socket, facts, upstreamChannelLimits, http2Limits), socket))
     } else if (plan.resource.protocol === 'http') {
       this.#http1 = poolOf((socket, facts) =>
-        alpnOf(socket) === muxProtocol ? sibling(this.#dialer.withRenewal(new MuxConnection(socket, facts, timers)), socket) : new Http1Connection(socket, facts),
+        alpnOf(socket) === muxProtocol ? sibling(new MuxConnection(socket, facts, timers), socket) : new Http1Connection(socket, facts),
       )
     } else {
       const paths = { siblings: this.#siblings, hasOtherInstances: () => (this.#plan.instances ?? 1) > 1 }
-      this.#tcp = poolOf((socket, facts) => sibling(this.#dialer.withRenewal(new TcpSession(socket, facts, timers, this.#dialer.gateways && paths)), socket), {
+      this.#tcp = poolOf((socket, facts) => sibling(new TcpSession(socket, facts, timers, this.#dialer.gateways && paths), socket), {
         ...limits,
         ...tcpPoolLimits,
       })

@@ -2,7 +2,7 @@
 // from the first to the second. Runs for the programs that are on the PATH.
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chmodSync, chownSync, copyFileSync, existsSync, mkdirSync, readdirSync } from 'node:fs'
+import { chmodSync, chownSync, copyFileSync, mkdirSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -10,6 +10,7 @@ import t, { type Test } from 'tap'
 import { which } from '../../../bench/machine/programs.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { Mint } from '../../support/mint.ts'
+import { addPostgresToPath } from '../../support/needs.ts'
 import { ownNow } from '../../support/own-time.ts'
 import { call, ClusterProcess, until, within } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
@@ -46,9 +47,7 @@ interface Database {
   hasTlsPort?: true
 }
 
-// Debian keeps the server programs of PostgreSQL off the PATH.
-const debian = '/usr/lib/postgresql'
-if (which('initdb') === undefined && existsSync(debian)) process.env['PATH'] += `:${join(debian, readdirSync(debian).at(-1)!, 'bin')}`
+addPostgresToPath()
 const isMariadb = which('mariadbd') !== undefined
 
 const databases: Database[] = [

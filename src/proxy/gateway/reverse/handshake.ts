@@ -66,7 +66,11 @@ function rootsFor(realm: string, roots: RootsPlan): ReturnType<RootsOf> {
 }
 
 /** Keeps a dialled session open while both gateways renew their certificates. */
-export function renewDialled(session: MuxSession, server: PeerIdentity, { tls, failures }: { tls: () => PeerTls; failures: FailureLog }): void {
+export function renewDialled(
+  session: MuxSession,
+  server: PeerIdentity,
+  { tls, failures }: { tls: () => PeerTls; failures: FailureLog },
+): void {
   renewCertificates(session.socket as TLSSocket, session.proofs, {
     role: 'client',
     tlsPeer: server,

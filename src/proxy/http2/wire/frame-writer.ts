@@ -42,6 +42,14 @@ export class FrameWriter extends FrameBatcher {
     this.filled(batch, headerBytes + length, 0)
   }
 
+  proof(payload: Buffer): void {
+    if (this.ending) return
+    const batch = this.batchFor(headerBytes + payload.length)
+    writeHeader(batch.bytes, batch.length, payload.length, frame.proof, 0, 0)
+    payload.copy(batch.bytes, batch.length + headerBytes)
+    this.filled(batch, headerBytes + payload.length, 0)
+  }
+
   /** Writes a header list in as many frames as it needs, usually one. */
   headers(streamId: number, fields: readonly string[], sensitive: ReadonlySet<string> | undefined, end: boolean): void {
     if (this.ending) return

@@ -16,6 +16,8 @@ export const frame = {
   continuation: 9,
   /** An extension between isthmus proxies (io/fence.ts). Earlier releases ignore it, like any unknown type. */
   fence: 0xf4,
+  /** An extension between isthmus proxies (io/proof-channel.ts), sent only after `setting.acceptsProofs`. */
+  proof: 0xf5,
 } as const
 
 /** Flags. `ack` applies to SETTINGS and PING, and has the same value as `endStream`. */
@@ -28,6 +30,7 @@ export const setting = {
   initialWindowSize: 4,
   maxFrameSize: 5,
   maxHeaderListSize: 6,
+  acceptsProofs: 0xf5,
 } as const
 
 /** Error codes (RFC 9113 7). */

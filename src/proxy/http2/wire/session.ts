@@ -8,6 +8,7 @@ import { ChurnMap } from '../../../lib/collections/churn.ts'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { TokenBucket } from '../../../lib/time/token-bucket.ts'
 import type { SharedBufferReader } from '../../../lib/node-internals/read-buffer.ts'
+import { ProofChannel } from '../../io/proof-channel.ts'
 import { readUint32 } from '../../io/uint32.ts'
 import { chargeSession, type BufferAccount } from '../../io/buffer-budget.ts'
 import { LinkMonitor } from '../../link/link-monitor.ts'
@@ -60,6 +61,10 @@ export class Http2Session implements FrameSink {
   /** The preface of the other side is complete. */
   started = false
   onFence: ((first: number, second: number) => void) | undefined
+  readonly proofs = new ProofChannel({
+    sendOffer: () => this.writer.settings([[setting.acceptsProofs, 1]]),
+    sendProof: proof => this.writer.proof(proof),
+  })
   readonly sending: SendScheduler
   readonly receiving: ReceiveWindow
   readonly link: LinkMonitor
@@ -302,6 +307,9 @@ export class Http2Session implements FrameSink {
       case frame.fence:
         if (this.allowIdleFrame() && length === 8) this.onFence?.(readUint32(bytes, start), readUint32(bytes, start + 4))
         return
+      case frame.proof:
+        if (this.allowIdleFrame() && this.proofs.begin(length)) this.proofs.receive(bytes, start, end)
+        return
       default:
         return void this.allowIdleFrame()
     }
@@ -420,6 +428,7 @@ export class Http2Session implements FrameSink {
   private applySetting(id: number, value: number): void {
     const { writer } = this
     if (id === setting.headerTableSize) writer.encoder.setTableBytes(value)
+    else if (id === setting.acceptsProofs) this.proofs.offerReceived()
     else if (id === setting.enablePush && (value > 1 || (value === 1 && this.role === 'client'))) this.destroy(errorCode.protocolError)
     else if (id === setting.initialWindowSize) {
       if (value > max31) return this.destroy(errorCode.flowControlError)

@@ -40,6 +40,7 @@ import { latestFormat, type Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
 import { LeaderElection } from './store/leader-election.ts'
 import { Holders } from './agentless/holders.ts'
+import { OpenRestrictions } from './catalog/open-restrictions.ts'
 import { PortOwners } from './catalog/port-owners.ts'
 
 export interface DataOptions {
@@ -160,6 +161,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     holders: new Holders({ store, tables, clock, logger }),
     observations: new Observations({ store, tables, clock }),
     appliedFiles: new AppliedFiles(store, tables),
+    openRestrictions: new OpenRestrictions(store),
     portOwners: new PortOwners(store, tables),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),

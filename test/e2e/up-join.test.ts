@@ -166,9 +166,12 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     const { code, stdout, stderr } = await first.run('evict third')
     t.equal(code, 1)
     t.match(stdout + stderr, /third can call partners.*: isthmus replace-keys/)
+    const isOpen = async () => (await first.run('status')).stdout.includes('"evict third" do not hold on third')
+    await until('it stays a problem', isOpen)
     await t.test('that step', { skip: onlyDeep }, async t => {
       await first.must('replace-keys')
       t.equal(await third.call(port), '', 'acme refuses the evicted host')
+      await until('the problem has ended', async () => !(await isOpen()))
       await t.resolves(callsPassThrough(first, 'first'), 'and accepts the first one')
     })
     await third.must('down')

@@ -20,13 +20,20 @@ const ofEveryServer = [
   keys.latestBackup(),
 ]
 
+const ofPresent = [
+  floorPrefix,
+  lockDelays,
+  keys.server(''),
+  keys.proxySightings(''),
+  keys.importedFreshness(),
+  keys.openRestriction(''),
+  keys.notified(''),
+]
+
 /** True for records that a restore neither takes from an archive nor removes. */
 export function belongsToStore(stored: string): boolean {
   const key = keyInPartition(stored)
-  return (
-    isOfEveryServer(key) ||
-    [floorPrefix, lockDelays, keys.server(''), keys.proxySightings(''), keys.importedFreshness()].some(prefix => key.startsWith(prefix))
-  )
+  return isOfEveryServer(key) || ofPresent.some(prefix => key.startsWith(prefix))
 }
 
 /** True for records on which the servers of one store agree, such as the cluster key and the data format. Archives omit them. */

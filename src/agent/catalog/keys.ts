@@ -81,6 +81,10 @@ export const keys = {
   appliedFile: (node: string) => `applied/${part(nameKey(node))}`,
   /** -> { owner }: where an imported port has led (port-owners.ts). No table reads it, and a restore keeps it. */
   portOwner: (port: number | '') => `port-owner/${port}`,
+  /** -> OpenRestriction. No table reads it, and a restore leaves it alone. */
+  openRestriction: (node: string) => `open-restriction/${part(nameKey(node))}`,
+  /** -> Posted: a problem whose beginning was posted (agent/notify). No table reads it, and a restore leaves it alone. */
+  notified: (id: string) => `notified/${id}`,
   /** -> SharePeriod. */
   sharePeriod: (peer: string, service: string, caller: string) =>
     `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,

@@ -11,6 +11,7 @@ import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
 import type { ProxyStream } from '../../wire/server-link.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
 import type { CaCondition } from '../ca/condition.ts'
+import type { OpenRestriction } from '../catalog/open-restrictions.ts'
 import { exportsSidecars } from '../traffic/registered-proxies.ts'
 import { type TrafficRows, type TrafficScene, trafficRows } from '../traffic/traffic-rows.ts'
 import { backupProblems, missingBackup } from './backup-problems.ts'
@@ -32,7 +33,7 @@ import { runtimeProblems } from './runtime-problems.ts'
 import { type ServerFacts, replacedProblem, serverProblems, serverProblemsForTeams } from './server-problems.ts'
 import { shareProblems } from './share-problems.ts'
 import { takeoverProblems } from './takeover-problems.ts'
-import { unenforcedProblems } from './unenforced-problems.ts'
+import { openRestrictionProblems, unenforcedProblems } from './unenforced-problems.ts'
 
 export interface Facts {
   scene: TrafficScene
@@ -46,6 +47,7 @@ export interface Facts {
   ofPlatform: Found[]
   earlyTokens: EarlyTokens
   appliedFiles: AppliedEntry[]
+  openRestrictions: OpenRestriction[]
   /** True if `isthmus up` runs this server, whose operator gets advice in the terms of that command. */
   isUp: boolean
   /** True if the data is lost when the server stops. */
@@ -84,6 +86,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
     ...leftSidecarProblems(left, by),
     ...capabilityProblems(scene, by),
     ...unenforcedProblems(scene.tables, by),
+    ...openRestrictionProblems(facts.openRestrictions, by),
     ...ofPlatform.filter(({ service }) =>
       service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
     ),

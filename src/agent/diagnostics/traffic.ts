@@ -19,6 +19,7 @@ import { chainNames } from '../catalog/entries/chains.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Servers } from '../servers/servers.ts'
 import type { AppliedFiles } from '../catalog/applied-files.ts'
+import type { OpenRestrictions } from '../catalog/open-restrictions.ts'
 import { proxiesOfRoutes } from '../sharing/sharing-view.ts'
 import { proxyStreams } from '../traffic/confirm-change.ts'
 import { Confirmations, isConcerned } from '../traffic/confirmations.ts'
@@ -48,6 +49,7 @@ export interface TrafficOptions {
   }
   earlyTokens: () => Promise<EarlyTokens>
   appliedFiles: AppliedFiles
+  openRestrictions: Pick<OpenRestrictions, 'list'>
   explain: Facts['explain']
   isUp: boolean
   isTemporary: boolean
@@ -213,17 +215,19 @@ export class Traffic {
     const routing = proxiesOfRoutes({ tables, datacenter }, chainNames(tables).value)
     const all = peerings.list().value
     // Store errors are ignored here, because a failing store is reported as a separate problem.
-    const [answers, left, health, backup, ofPlatform = [], peerHealth, earlyTokens, appliedFiles, routed] = await Promise.all([
-      others?.ask(serverApi.traffic, HeardProxies),
-      this.left().catch(() => []),
-      this.#partition === undefined && mayAsk ? this.#serversHealth() : undefined,
-      this.#options.backup?.status().catch(() => undefined),
-      this.#options.observations?.platform?.problems().catch(() => undefined),
-      peerings.health(all, mayAsk),
-      this.#options.earlyTokens().catch(() => ({ acl: [], join: [] })),
-      this.#options.appliedFiles.list().catch(() => []),
-      routing && proxyStreams({ tables, servers, others, traffic: this }, routing),
-    ])
+    const [answers, left, health, backup, ofPlatform = [], peerHealth, earlyTokens, appliedFiles, routed, openRestrictions] =
+      await Promise.all([
+        others?.ask(serverApi.traffic, HeardProxies),
+        this.left().catch(() => []),
+        this.#partition === undefined && mayAsk ? this.#serversHealth() : undefined,
+        this.#options.backup?.status().catch(() => undefined),
+        this.#options.observations?.platform?.problems().catch(() => undefined),
+        peerings.health(all, mayAsk),
+        this.#options.earlyTokens().catch(() => ({ acl: [], join: [] })),
+        this.#options.appliedFiles.list().catch(() => []),
+        routing && proxyStreams({ tables, servers, others, traffic: this }, routing),
+        this.#options.openRestrictions.list().catch(() => []),
+      ])
     const told = answers ?? new Map<string, HeardProxies>()
     told.set(servers.own.id, this.heard(mayAsk ? this.reports.read() : this.reports.streams()))
     const living = servers.list().value
@@ -250,6 +254,7 @@ export class Traffic {
       ofPlatform,
       earlyTokens,
       appliedFiles: appliedFiles.filter(each => !each.isRemoved),
+      openRestrictions,
       isUp,
       isTemporary,
       streams: routed?.streams ?? [],

@@ -1,6 +1,6 @@
 /**
  * Reports stored restrictions that no proxy enforces. They were written by an earlier release, restored from a backup, or left behind by a
- * deletion.
+ * deletion. Also reports the restrictions that some node has not confirmed.
  */
 import { sentence } from '../../lib/text/sentence.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
@@ -11,6 +11,7 @@ import { unenforcedOfProxy } from '../../mesh/catalog/unenforced-extension.ts'
 import type { Unenforced } from '../../mesh/config/entry-problems.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/validation/unenforced.ts'
 import { captureSettings } from '../../mesh/plan/transparent.ts'
+import type { OpenRestriction } from '../catalog/open-restrictions.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
 
@@ -52,6 +53,20 @@ function uncapturedApps(tables: Tables, by: Authorizer): Unenforced | undefined 
   return {
     text: `MeshDestinationsOnly needs a transparent proxy, so apps${example ? ` such as ${example}` : ''} can still dial any address`,
     advice: 'set Mode = "transparent" and run isthmus connect redirect-traffic, or remove the setting',
+  }
+}
+
+/** A token that cannot read every name in the record learns only that there is one. */
+export function* openRestrictionProblems(records: readonly OpenRestriction[], by: Authorizer): Generator<Found> {
+  if (!by.allows('mesh', 'read')) return
+  const seesNames = by.allows('peering', 'read') && by.allowsAll('service', 'read') && by.allowsAll('node', 'read')
+  const hidden = {
+    text: 'A change that restricts access does not hold on every node.',
+    advice: 'To see it, run isthmus check with a token that reads peerings, services and nodes.',
+  }
+  for (const { node, changes, text, advice } of records) {
+    const named = { text: `The restrictions of ${changes.map(each => `"${each}"`).join(', ')} do not hold on ${node}: ${text}`, advice }
+    yield { kind: 'restriction-open', severity: 'critical', ...(seesNames ? named : hidden) }
   }
 }
 

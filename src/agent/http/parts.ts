@@ -35,6 +35,7 @@ import type { UserEvents } from './endpoints/kv/event.ts'
 import type { PartitionAccess } from '../acl/partition-access.ts'
 import type { PartitionRecords } from '../catalog/partition-records.ts'
 import type { Holders } from '../agentless/holders.ts'
+import type { OpenRestrictions } from '../catalog/open-restrictions.ts'
 import type { PortOwners } from '../catalog/port-owners.ts'
 
 /** Facts about this agent that the API returns. */
@@ -87,6 +88,7 @@ export interface AgentParts {
   observations: Observations
   appliedFiles: AppliedFiles
   portOwners: PortOwners
+  openRestrictions: OpenRestrictions
   configEntries: ConfigEntries
   kv: KvStore
   sessions: Sessions

@@ -23,6 +23,7 @@ import { Snapshots } from '../snapshots/snapshots.ts'
 import type { Store } from '../store/store.ts'
 import { leftNodes } from '../diagnostics/left-sidecars.ts'
 import { Traffic, type TrafficOptions } from '../diagnostics/traffic.ts'
+import { RestrictionReview } from '../traffic/open-restrictions.ts'
 import { ShareExpiry } from '../sharing/share-expiry.ts'
 
 interface PartitionServicesOptions {
@@ -46,7 +47,7 @@ interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'wr
 
 export function partitionServices(config: AgentConfig, options: PartitionServicesOptions, closing: Closing) {
   const { node, tables, leaderStore, writers, acl, ca, peerings, clock, logger } = options
-  const { sessions, queries, configEntries, audit, observations, lostProxies } = writers
+  const { sessions, queries, configEntries, audit, observations, lostProxies, openRestrictions } = writers
   const { datacenter } = config
   const snapshots = new Snapshots({
     tables,
@@ -70,10 +71,12 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     freshness: (peer: string, service: string) => peerings.freshness(peer, service),
     query: (nameOrId: string, visibleTo: VisibleTo) => queries.answer(nameOrId, visibleTo(queries.resolve(nameOrId)?.token ?? '')),
   }
+  const review = new RestrictionReview({ records: openRestrictions, clock, logger })
   const catalogDuties: Duty[] = [
     { start: () => new Catalog({ store: leaderStore, tables, datacenter }).collectImported(), stop: () => {} },
     { start: () => sessions.start(), stop: () => sessions.close() },
     new ShareExpiry({ tables, configEntries, audit, clock, logger }),
+    review,
   ]
   const peeringDuties: Duty[] =
     config.peering.enabled && config.connect.enabled ? [{ start: term => peerings.start(term), stop: () => peerings.halt() }] : []
@@ -100,11 +103,13 @@ export function partitionServices(config: AgentConfig, options: PartitionService
       ca,
       observations,
       appliedFiles: writers.appliedFiles,
+      openRestrictions,
       logins: acl.logins,
       datacenter,
       clock,
     })
     closing.keep(traffic.reports)
+    review.parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
     return traffic
   }
   return { snapshots, names, catalogDuties, peeringDuties, openTraffic }

@@ -39,6 +39,9 @@ export interface Unconfirmed extends OpenAccess {
   /** The proxy's description, with which `Text` begins. */
   subject?: string
   service?: string
+  /** The node of the proxy or of the silent server. It and `proxy` are set even if the token cannot read them, so never send them. */
+  node?: string
+  proxy?: Pick<RefusedProxy, 'kind' | 'service'>
 }
 
 type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left' | 'detached' | 'stopped' | 'staleCache'
@@ -191,11 +194,14 @@ export async function confirmChange(
   for (const stream of heard.streams)
     if (stream.state === 'pending' || stream.state === 'overdue') note(stream, isCutOff(stream.node) ? 'cutOff' : 'overdue')
   for (const holder of detached()) note(holder, 'detached')
-  const unconfirmed = [...found.values()].flatMap(([proxy, reason]) => (reason === 'confirmed' ? [] : described(proxy, reason, tables, by)))
+  const unconfirmed = [...found.values()].flatMap(([proxy, reason]) =>
+    reason === 'confirmed' ? [] : { ...described(proxy, reason, tables, by), node: proxy.node, proxy },
+  )
   const ofServers = heard.silent.map((node): Unconfirmed => ({
     Text: `the server ${node} did not answer for its proxies.`,
     Advice: 'Start or upgrade it; see isthmus check.',
     lacking: 'gateway',
+    node,
   }))
   const envoys = heard.streams.filter(each => each.isEnvoy && !isIgnored(each.node))
   return { confirmed: found.size - unconfirmed.length, unconfirmed: [...ofServers, ...unconfirmed], envoys, streams: heard.streams }

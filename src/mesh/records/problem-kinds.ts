@@ -23,6 +23,7 @@ const rows = {
   'restore-partial': { section: 'backups' },
   'token-refused': { section: 'traffic', explains: ['no-healthy-endpoint'] },
   'not-enforced': { section: 'traffic' },
+  'restriction-open': { section: 'shares' },
   'cache-stale': { section: 'agent' },
   'clock-skew': { section: 'clocks' },
   'expired-early': { section: 'clocks' },

@@ -130,6 +130,26 @@ t.test('unshare fails and names a proxy that is frozen', async t => {
   )
 })
 
+t.test('a restriction that a proxy has not confirmed is a problem until it has, also after a crash of the agent', async t => {
+  const open = async () => (await isthmus('status')).stdout.match(/The restrictions of .*/g) ?? []
+  await share(`${web},job@${eastName}`)
+  await until('earlier restrictions hold', async () => (await open()).length === 0)
+  await whileFrozen(west.proxies.get('db')!, async () => {
+    const denial = { Kind: 'service-intentions', Name: 'db', Sources: [{ Name: 'web', Peer: eastName, Action: 'deny' }] }
+    const request = west.api('PUT', '/v1/config', denial).catch(() => undefined)
+    await until('status names it', async () => (await open()).length > 0)
+    await west.killAgent()
+    await request
+    await west.restartAgent()
+    t.match(await isthmus('check'), { code: 1, stdout: /The restrictions of "config write db" do not hold on west-1: the sidecar of db/ })
+  })
+  await t.resolves(
+    until('the problem has ended', async () => (await open()).length === 0),
+    'it ends by itself',
+  )
+  await west.api('DELETE', '/v1/config/service-intentions/db')
+})
+
 t.test('a sidecar that is down is named, because it may start from its cache', async t => {
   const [Port] = await freePorts(1)
   await west.api('PUT', '/v1/agent/service/register', { Name: 'idle', Port, Connect: { SidecarService: {} } })
@@ -160,10 +180,12 @@ t.test('behind a client agent, each process of a proxy must confirm, and a cut l
   await node.killAgent()
   const withoutAgent = await isthmus(`unshare jobs --with c@${eastName}`)
   t.match(withoutAgent, { code: 1, stderr: /Not confirmed: the sidecar of jobs on far/ }, 'a sidecar that has lost its agent')
+  t.match((await isthmus('status')).stdout, '"unshare jobs" do not hold on far', 'which stays a problem')
   await sidecar.stop()
   await until('the node has failed', async () => /far .* failed/.test((await isthmus('members')).stdout))
   t.match((await isthmus('force-leave --prune far')).stderr, /far may have a certificate of jobs\. .* valid until 20/)
   t.match(await isthmus(`unshare jobs --peer ${eastName}`), { code: 0, stderr: /^(?!.*Not confirmed)/s }, 'a removed node is not awaited')
+  await until('its problem has ended', async () => !(await isthmus('status')).stdout.includes('do not hold on far'))
 })
 
 t.test('a dead connection of a proxy does not count against its new one, or after its node was removed', async t => {

@@ -28,6 +28,17 @@ export class ImportChange {
     this.#before = [...stored.filter(each => !names.has(each.name)), ...changes.flatMap(each => each.before ?? [])]
   }
 
+  /** False if the changes only add grants to existing entries. */
+  get mayRestrict(): boolean {
+    return this.#changes.some(
+      ({ before, after }) =>
+        !before ||
+        !after ||
+        lostGrants(before, after).length + callersOfExceptions(before, after).length > 0 ||
+        !isSameJson(originsOf(before), originsOf(after)),
+    )
+  }
+
   /** The services whose proxies must confirm the change. Creating or deleting an entry, or changing its host names, affects all (`*`). */
   get callers(): string[] {
     return this.#changes.flatMap(({ before, after }) =>

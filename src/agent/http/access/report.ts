@@ -3,6 +3,7 @@
  * The audit writer collects the committed changes for every route (attributed.ts), so a new endpoint that changes config entries, peerings
  * or tokens gets a report without any code of its own.
  */
+import { listed } from '../../../lib/text/listed.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
@@ -17,7 +18,8 @@ import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 import { shortened, type AccessReport } from '../../../wire/access-report.ts'
 import { currentActor, type CommittedChange } from '../../audit/actor.ts'
 import type { JoinToken } from '../../members/join-tokens.ts'
-import { type Unconfirmed, confirmChange } from '../../traffic/confirm-change.ts'
+import type { Unconfirmed } from '../../traffic/confirm-change.ts'
+import { confirmRestriction } from '../../traffic/open-restrictions.ts'
 import type { Call } from '../route.ts'
 import { joinTokenAccess, tokenAccess, unreachedAgents } from './credentials.ts'
 import { ImportChange } from './imports.ts'
@@ -50,6 +52,8 @@ export interface Known {
   concerned?: Concerned
   /** Services whose sidecars must confirm, because their app or their ports have changed. */
   services?: readonly string[]
+  /** True if the request has closed a port, which no audited change shows. */
+  hasClosed?: boolean
 }
 
 /** Reports on the changes that this request has committed since the previous call. Returns undefined if they do not affect access. */
@@ -100,9 +104,30 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     ...called.map(name => proxiesOfName(name, view)),
     ...settings,
   ])
+  const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent, each)) as [AccessRules, AccessRules]
+  // Mesh gateways refuse a peer to which a service is not exported, whatever the service's sidecars do.
+  const isCutAtGateways =
+    !known?.concerned &&
+    !known?.services &&
+    imports.length === 0 &&
+    intentions.length + unexported.length + peers.length > 0 &&
+    changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))
+  const narrowed = [
+    ...changedRules(after, before).filter(each => each.source.action !== 'deny'),
+    ...revoked.filter(each => after.includes(each)),
+  ]
+  const mayRevoke = narrowed.length + unexported.length + peers.length > 0
+  // The terms of a new caller override a wildcard or the default policy, unless its peer could not reach the service before.
+  const hasTerms = changed.some(
+    ({ service, source }) =>
+      (source.permissions ?? source.limits) && !reexported.some(each => each.service === service && each.to.peer === source.peer),
+  )
+  const replacesKeys = known?.concerned !== undefined && changes.some(each => each.before)
+  const mayRestrict = mayRevoke || hasTerms || consent.mayRestrict || settings.length > 0 || replacesKeys || known?.hasClosed
+  const restriction = mayRestrict ? { name: nameOfChanges(changes), isCutAtGateways } : undefined
   const withStopped = revoked.length + unexported.length + peers.length + imports.length > 0
   const { confirmed, unconfirmed, envoys, streams } = hasProxies(concerned)
-    ? await confirmChange(partsOf(call), { ...concerned, withStopped }, by, call.signal)
+    ? await confirmRestriction(partsOf(call), { ...concerned, withStopped }, by, call.signal, restriction)
     : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
   const leading = deciding.flatMap(({ kind, name }) => (kind === 'exported-services' ? reexported.map(each => each.service) : name))
   const sharing = await sourceWithProxies(
@@ -110,21 +135,6 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     leading.includes('*') ? undefined : leading.flatMap(name => namesLeadingTo(tables, name).value),
   )
   const effects = effectLists(await effectsOfChanges(deciding, sharing, peerings))
-  const [all, visible] = [managementAuthorizer, by].map(each => accessRules(tables, agent, each)) as [AccessRules, AccessRules]
-  // Mesh gateways refuse a peer to which a service is not exported, whatever the service's sidecars do. An Envoy gateway is the exception,
-  // because it keeps its open connections.
-  const isCutAtGateways =
-    !known?.concerned &&
-    !known?.services &&
-    imports.length === 0 &&
-    !envoys.some(each => each.kind === 'mesh-gateway') &&
-    changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))
-
-  const narrowed = [
-    ...changedRules(after, before).filter(each => each.source.action !== 'deny'),
-    ...revoked.filter(each => after.includes(each)),
-  ]
-  const mayRevoke = narrowed.length + unexported.length + peers.length > 0
   const origins = [...revoked.map(each => each.source), ...unexported.map(each => each.to)]
   const affected = new Set([...origins.flatMap(each => each.peer || []), ...(known?.peers ?? [])].filter(each => !peers.includes(each)))
   const undoneBy = currentActor()?.undoneBy
@@ -148,11 +158,19 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
     ...(await Promise.all(joinTokens.map(each => joinTokenAccess(call, each)))).flat(),
   ]
   const agents = changesPermissions ? unreachedAgents(call) : []
-  const isCut = isCutAtGateways && intentions.length + unexported.length + peers.length > 0
+  // An Envoy gateway keeps its open connections.
+  const isCut = isCutAtGateways && !envoys.some(each => each.kind === 'mesh-gateway')
   return reportOf(confirmed, [...unconfirmed, ...agents], open, isCut, {
     ...effects,
     Refused: [...consent.refused(streams, by), ...effects.Refused],
   })
+}
+
+/** Returns the operation with the services or peers that it has changed, such as `unshare api`. */
+function nameOfChanges(changes: readonly CommittedChange[]): string {
+  const named = changes.filter(each => each.kind !== 'exported-services')
+  const names = named.flatMap(({ before, after }) => ((before ?? after) as { name?: string }).name ?? [])
+  return `${currentActor()?.operation} ${listed([...new Set(names)], 3)}`.trim()
 }
 
 export function reportOf(

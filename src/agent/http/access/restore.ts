@@ -7,7 +7,8 @@ import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { accessLines } from '../../../wire/access-report.ts'
 import type { Tables } from '../../catalog/tables/tables.ts'
-import { type EnforcingParts, confirmChange } from '../../traffic/confirm-change.ts'
+import { allProxies } from '../../sharing/enforcing-proxies.ts'
+import { type RestrictingParts, confirmRestriction } from '../../traffic/open-restrictions.ts'
 import type { AgentParts } from '../parts.ts'
 import type { Call } from '../route.ts'
 import { reportOf } from './report.ts'
@@ -17,7 +18,7 @@ import type { AccessChange } from '../../../mesh/access/access-changes.ts'
 import { revocationAdvice } from '../../../mesh/access/access-text.ts'
 import { partsOf } from './sharing.ts'
 
-type Parts = EnforcingParts & Pick<AgentParts, 'acl'>
+type Parts = RestrictingParts & Pick<AgentParts, 'acl'>
 type Cluster = Parts & Pick<AgentParts, 'config'> & { partitions?: AgentParts['partitions'] | undefined }
 
 /** Kinds of config entries that can restrict access, in ways that the comparison of effective access does not cover. */
@@ -52,11 +53,12 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
   return async () => {
     const reports = [...read()].map(async ([partition, after]) => {
       const former = before.get(partition)
-      const { confirmed, unconfirmed } = signal
-        ? await confirmChange(after.parts, { services: ['*'], meshGateways: true, ofImports: true }, managementAuthorizer, signal)
-        : { confirmed: 0, unconfirmed: [] }
       const source = { tables: after.parts.tables, datacenter: cluster.config.datacenter }
       const effects = await effectsOfRestore([former?.all ?? [], after.all], [(former ?? after).defaultAction, after.defaultAction], source)
+      const restriction = effects.lost.length > 0 ? { name: 'snapshot restore' } : undefined
+      const { confirmed, unconfirmed } = signal
+        ? await confirmRestriction(after.parts, allProxies, managementAuthorizer, signal, restriction)
+        : { confirmed: 0, unconfirmed: [] }
       const open = [...effects.gained.map(reopened), ...revertedEntries(former?.entries, after.entries)]
       const Refused = [
         ...revertedGuestSettings(former?.guestSettings ?? [], after.guestSettings),

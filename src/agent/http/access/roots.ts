@@ -12,7 +12,8 @@ import { maxCrossCertificates } from '../../ca/root-changes.ts'
 import { validCrossCertificates, validityOf } from '../../ca/root.ts'
 import { guestsTrustingRoots, namedGuests } from '../../catalog/guest-list.ts'
 import { isDialer } from '../../peering/peer-streams.ts'
-import { type Unconfirmed, confirmChange } from '../../traffic/confirm-change.ts'
+import type { Unconfirmed } from '../../traffic/confirm-change.ts'
+import { type Restriction, confirmRestriction } from '../../traffic/open-restrictions.ts'
 import type { AgentParts, PartitionParts } from '../parts.ts'
 import { reportOf } from './report.ts'
 
@@ -84,9 +85,15 @@ function placeOf(partition: string): [where: string, flag: string] {
   return partition === defaultPartition ? ['', ''] : [` of the partition ${partition}`, ` --partition ${partition}`]
 }
 
-async function confirmProxies(cluster: AgentParts, signal: AbortSignal): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
+async function confirmProxies(
+  cluster: AgentParts,
+  signal: AbortSignal,
+  restriction?: Restriction,
+): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
   const all = await Promise.all(
-    partitionsOf(cluster).map(parts => confirmChange(parts, { services: ['*'], meshGateways: true }, managementAuthorizer, signal)),
+    partitionsOf(cluster).map(parts =>
+      confirmRestriction(parts, { services: ['*'], meshGateways: true }, managementAuthorizer, signal, restriction),
+    ),
   )
   return { confirmed: all.reduce((sum, each) => sum + each.confirmed, 0), unconfirmed: all.flatMap(each => each.unconfirmed) }
 }
@@ -123,7 +130,7 @@ export async function reportRoots(
 ): Promise<AccessReport> {
   const lacking = () => partiesOf(cluster).filter(each => !each.hasRoots && (withDialled || each.dialsUs))
   const endMs = performance.now() + patienceMs
-  const proxies = await confirmProxies(cluster, signal)
+  const proxies = await confirmProxies(cluster, signal, isDrop ? { name: 'ca drop-roots' } : undefined)
   while (lacking().some(each => each.isConnected) && performance.now() < endMs && !signal.aborted) await delay(100)
 
   const { roots } = cluster.ca.roots().value

@@ -2,7 +2,8 @@
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { proxyKey } from '../../../wire/traffic-report.ts'
 import { forgedPartnerNote } from '../../diagnostics/forged-partner.ts'
-import { type EnforcingParts, proxyStreams } from '../../traffic/confirm-change.ts'
+import { proxyStreams } from '../../traffic/confirm-change.ts'
+import type { RestrictingParts } from '../../traffic/open-restrictions.ts'
 import type { Call } from '../route.ts'
 import { chainNames } from '../../catalog/entries/chains.ts'
 import { shareRows, suspensionRows } from '../../sharing/share-rows.ts'
@@ -21,8 +22,8 @@ export function viewerOf({ caller }: Pick<Call, 'caller'>): Authorizer {
   }
 }
 
-export function partsOf({ agent: { traffic, others, servers }, unfiltered: tables }: Reading): EnforcingParts {
-  return { tables, traffic, servers, ...(others && { others }) }
+export function partsOf({ agent: { traffic, others, servers, openRestrictions }, unfiltered: tables }: Reading): RestrictingParts {
+  return { tables, traffic, servers, openRestrictions, ...(others && { others }) }
 }
 
 export function sharingSource(call: Reading): SharingSource {

@@ -7,7 +7,8 @@ import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../../wire/access-report.ts'
 import { isProxyNode, livenessCheck, proxyLivenessName } from '../../../catalog/liveness-check.ts'
 import { currentActor } from '../../../audit/actor.ts'
-import { confirmChange, proxyStreams } from '../../../traffic/confirm-change.ts'
+import { proxyStreams } from '../../../traffic/confirm-change.ts'
+import { confirmRestriction } from '../../../traffic/open-restrictions.ts'
 import { admittedBy, agentlessNodes, identitiesOf, revokedAccess, unreachedAgents } from '../../access/credentials.ts'
 import { servicesOn } from '../../access/nodes.ts'
 import { reportOf } from '../../access/report.ts'
@@ -58,8 +59,8 @@ async function evict(call: Call): Promise<Reply> {
   const holders = [...tables.holders.values()]
   const { joinToken, tokens, deletedToken, nodes } = await evictionOf(call, name, agentless, uses)
   // A joined host evicts itself when it is purged.
-  if (tokens.some(each => each.accessorId === call.caller.accessorId && joinedHostOf(each.description) !== name))
-    throw badRequest('this would delete the token of the request; use another one')
+  const own = tokens.find(each => each.accessorId === call.caller.accessorId)
+  if (own && joinedHostOf(own.description) !== name) throw badRequest('this would delete the token of the request; use another one')
   const Removed = [
     ...(joinToken ? [`join token ${joinToken}`] : []),
     ...tokens.map(each => `token ${each.accessorId}${identitiesOf(each).length > 0 ? ` (service ${identitiesOf(each).join(', ')})` : ''}`),
@@ -75,7 +76,7 @@ async function evict(call: Call): Promise<Reply> {
   const isEvicted = (node: string) => nodes.some(each => isSameName(each, node))
   // The confirmation does not wait for the evicted proxies, because their tokens are refused, as intended.
   const concerned = { services: ['*'], meshGateways: nodes.length > 0 }
-  const confirm = () => confirmChange(partsOf(call), concerned, by, call.signal, isEvicted)
+  const confirm = () => confirmRestriction(partsOf(call), concerned, by, call.signal, { name: `evict ${name}`, isIgnored: isEvicted })
   // Revoke the credentials first, or the workload would register again.
   if (joinToken) await agent.nodes.joinTokens.revoke(joinToken)
   for (const { accessorId } of tokens) await aclOf(call).tokens.delete(accessorId)
@@ -92,6 +93,7 @@ async function evict(call: Call): Promise<Reply> {
     await agent.lostProxies.forget(node)
   }
   await agent.holders.forget(each => isEvicted(each.node))
+  if (!own) await recordOpenEvictions(call, ofJoinedHosts)
   // Discard the collected changes, so that the report below replaces the generic access report.
   currentActor()?.changes?.splice(0)
 
@@ -221,16 +223,26 @@ function keysOfJoinedHosts(
   { unfiltered }: Call,
   deleted: readonly AclToken[],
   nodes: readonly string[],
-): (OpenAccess & { isCertain: boolean })[] {
+): (OpenAccess & { host: string; isCertain: boolean })[] {
   const hosts = [
     ...deleted.flatMap(each => joinedHostOf(each.description) ?? []),
     ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta)),
   ]
   return [...new Set(hosts)].map(host => ({
+    host,
     Text: `${host} can call partners until its certificates expire, and may have copied the keys and tokens of this cluster.`,
     Advice: 'To end it, run on the first host: isthmus replace-keys',
     isCertain: true,
   }))
+}
+
+/** Keeps these evictions a problem until partners refuse the hosts' certificates. */
+async function recordOpenEvictions({ agent }: Call, hosts: readonly (OpenAccess & { host: string })[]): Promise<void> {
+  const eviction = { untilMs: await agent.ca.leavesUntilMs(), rootId: agent.ca.roots().value.roots.find(root => root.active)!.id }
+  const concerned = { services: [], meshGateways: false }
+  await agent.openRestrictions.add(
+    hosts.map(({ host, Text, Advice }) => ({ node: host, changes: [`evict ${host}`], concerned, eviction, text: Text, advice: Advice })),
+  )
 }
 
 /** Reports the credentials with which an evicted node could return. `isCertain` is true if the node is known to have the credential. */

@@ -70,7 +70,10 @@ async function offboard(call: Call): Promise<Reply> {
       throw new MeshError('conflict', `the imports of ${peer} were changed at the same time; repeat the command`)
   }
   const { closed } = await close(false)
-  return json({ Removed, Access: await reportAccess(call, closed.length > 0 ? { services: [hostService] } : {}) } satisfies Removal)
+  return json({
+    Removed,
+    Access: await reportAccess(call, closed.length > 0 ? { services: [hostService], hasClosed: true } : {}),
+  } satisfies Removal)
 }
 
 export const offboardRoute: Route = {

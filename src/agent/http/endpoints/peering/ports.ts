@@ -183,7 +183,7 @@ async function remove(call: Call): Promise<Reply> {
     Diff: [...diff, ...closed.map(each => `- ${closedPortLine(each, askedNode(call))}`)],
     Warnings: [],
     Closed: closed.map(each => each.port.destinationName),
-    Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }),
+    Access: dryRun ? undefined : await reportAccess(call, { services: [hostService], hasClosed: closed.length > 0 }),
   } satisfies PortResult)
 }
 

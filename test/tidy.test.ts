@@ -164,6 +164,12 @@ const table: Row[] = [
     why: 'finds problems in the catalog and in the reports of proxies',
   },
   {
+    at: 'src/agent/notify',
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog', 'src/agent/diagnostics/notified-problems.ts'],
+    packages: ['node:*'],
+    why: 'posts the problems that others find',
+  },
+  {
     at: 'src/agent/http',
     src: [
       ...everyMesh,

@@ -57,6 +57,8 @@ import { continueMaintenance } from './local/consul-maintenance.ts'
 import { LocalAgent } from './local/local-agent.ts'
 import { apiPrograms } from './local/script-proofs.ts'
 import { openLocalNode } from './local/local-node.ts'
+import { ofClientAgent } from './diagnostics/notified-problems.ts'
+import { Notifier } from './notify/notifier.ts'
 import { factsOf, ownNode } from './own-facts.ts'
 import { OwnHost } from './snapshots/own-host.ts'
 import { warnOfRestartSettings } from './reloading.ts'
@@ -266,9 +268,11 @@ export async function wireClient(given: AgentConfig, means: JoinSettings, option
   const needsHost = () => dnsAddressMeta in config.nodeMeta
   const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, needsHost, clock, logger }))
   void managed.start()
+  const read = async () => ofClientAgent(nodeName, connection.isUp)
   const parts = {
     config: facts,
     managed,
+    notifier: closing.keep(new Notifier({ config, isPosting: () => true, read, store, clock, logger })),
     askServer: (path: string, token: string, body: object) => askServer(relay, path, token, body),
     tables,
     localAgent,

@@ -36,6 +36,7 @@ import { Coordinates } from './http/endpoints/catalog/coordinate.ts'
 import { UserEvents } from './http/endpoints/kv/event.ts'
 import { serverMetrics } from './http/endpoints/agent/server-metrics.ts'
 import { consulVersion, type ServerParts } from './http/parts.ts'
+import { Notifier } from './notify/notifier.ts'
 import { Peerings, type PeeringsOptions } from './peering/peerings.ts'
 import { openData } from './open-data.ts'
 import { certificateSeconds } from './open-engine.ts'
@@ -269,7 +270,11 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       ? undefined
       : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
     const health = () => clusterHealth({ servers, others, roster, tables })
-    const traffic: Traffic = services.openTraffic({ servers, others, writes, health, backup, roster: () => roster, nodes: () => nodes })
+    const later = { roster: () => roster, nodes: () => nodes, hookFailures: () => notifier.failures }
+    const traffic: Traffic = services.openTraffic({ servers, others, writes, health, backup, ...later })
+    const notifier: Notifier = closing.keep(
+      new Notifier({ config, isPosting: isLeading, read: () => traffic.toNotify(), store, clock, logger }),
+    )
     const access = {
       ...names,
       store,
@@ -308,6 +313,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const parts = {
       config: facts,
       managed,
+      notifier,
       nodes,
       roster,
       ...data,

@@ -4,6 +4,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { messageOf } from '../lib/errors.ts'
 import { apiPath } from '../api-client/api-path.ts'
 import { UserError } from '../lib/user-error.ts'
+import type { StatusProblem } from '../wire/status.ts'
 import { indexOf, nextIndex } from './blocking-query.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { keyPath, longFlags, typedKey, unquotedFlags } from './commands/kv/api.ts'
@@ -32,6 +33,8 @@ export interface View {
   shown?(answer: unknown): unknown
   /** Set if the handler gets only new items. Returns the items that are not in `before`, or undefined if there are none. */
   newPart?(answer: unknown, before: unknown): unknown
+  /** Set if the endpoint cannot block, and must be polled. Returns the part of the value whose change calls the handler. */
+  polled?(value: unknown): unknown
 }
 
 interface Pair {
@@ -72,6 +75,18 @@ export const views: Record<string, (flags: WatchParameters) => View> = {
     return { path, takes: ['service', 'state'] }
   },
   event: flags => ({ path: '/v1/event/list', query: { name: flags.name }, takes: ['name'], newPart: newEvents }),
+  problems: flags => {
+    if (flags.filter !== undefined) throw new UserError('Type problems takes no filter')
+    return {
+      path: '/v1/isthmus/traffic',
+      query: { causes: 'true', limit: '10000' },
+      takes: [],
+      shown: answer => (answer as { Problems: StatusProblem[] }).Problems,
+      // Texts contain ages and rates, which change all the time.
+      polled: value =>
+        (value as StatusProblem[]).map(({ Text: _text, Advice: _advice, Cause: _cause, ...rest }) => JSON.stringify(rest)).sort(),
+    }
+  },
 }
 
 function newEvents(answer: unknown, before: unknown): unknown {
@@ -96,6 +111,9 @@ export function viewOf(flags: WatchParameters): View {
 
 /** Wait time of each blocking query. It must be shorter than the time after which the API client gives up on a silent agent. */
 const wait = '45s'
+const pollMs = 2000
+/** Proxies begin to report when they are first polled. A poll is repeated this often while some have not. */
+const incompletePolls = 20
 const firstRetryMs = 1000
 const maxRetryMs = 5000
 
@@ -109,9 +127,18 @@ export async function readView(
   view: View,
   { filter, index, signal }: { filter?: string | undefined; index?: string | undefined; signal?: AbortSignal },
 ): Promise<Seen> {
+  if (view.polled) return { value: view.shown!(await readComplete(client, view, signal)), index: '0' }
   const { headers, status, body } = await client.call('GET', view.path, { query: { ...view.query, filter, index, wait }, signal }, [404])
   const answer = status === 404 ? undefined : client.parse(longFlags(body))
   return { value: view.shown ? view.shown(answer) : answer, index: indexOf({ headers }) }
+}
+
+async function readComplete(client: AgentClient, { path, query = {} }: View, signal: AbortSignal | undefined): Promise<unknown> {
+  for (let polls = 1; ; polls += 1) {
+    const answer = await client.json<{ Complete: boolean }>('GET', path, { query, signal })
+    if (answer.Complete || polls === incompletePolls) return answer
+    await delay(pollMs / 4, undefined, { signal })
+  }
 }
 
 export interface WatchOptions {
@@ -132,7 +159,9 @@ export async function watchView({ client, view, filter, signal, skipsPast, handl
   let index: string | undefined
   let before: Seen | undefined
   let retryMs = firstRetryMs
+  const compared = ({ value }: Seen) => (view.polled ? view.polled(value) : value)
   while (!signal.aborted) {
+    if (view.polled && before) await delay(pollMs, undefined, { signal }).catch(() => undefined)
     const seen = await readView(client, view, { filter, index, signal }).catch((error: unknown) => messageOf(error))
     if (signal.aborted) return
     if (typeof seen === 'string') {
@@ -145,7 +174,7 @@ export async function watchView({ client, view, filter, signal, skipsPast, handl
     }
     retryMs = firstRetryMs
     index = nextIndex(seen.index, index)
-    const same = before !== undefined && isDeepStrictEqual(before.value, seen.value)
+    const same = before !== undefined && isDeepStrictEqual(compared(before), compared(seen))
     const whole = skipsPast && view.newPart ? [] : (seen.value ?? null)
     const news = same ? undefined : before && view.newPart ? view.newPart(seen.value, before.value) : whole
     before = seen

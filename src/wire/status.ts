@@ -14,6 +14,8 @@ export type StatusProblem = TrafficView['Problems'][number]
 
 /** A GET returns a list of `AgentProblem`: the warnings that only the asked agent knows. */
 export const agentProblemsPath = '/v1/isthmus/agent-problems'
+/** A POST makes the asked agent call its webhooks, and returns an `AgentProblem` for each that fails. */
+export const notifyTestPath = '/v1/isthmus/notify-test'
 export type AgentProblem = Pick<StatusProblem, 'Text' | 'Advice'>
 
 interface Called {

@@ -203,6 +203,23 @@ t.test('a watch without a program prints what there is; what it cannot watch is 
   for (const [args, text] of cases) t.same(await run(['watch', ...args]), { code: 1, stdout: '', stderr: `${text}\n` }, text)
 })
 
+t.test('a watch of problems runs its program when one begins or ends', async t => {
+  const run = start(agent, 'watch', '--type', 'problems', 'cat')
+  const orphaned = () =>
+    run.out.stdout
+      .trim()
+      .split('\n')
+      .map(line => line.includes('"Kind":"access-orphaned"'))
+  await until('it has run', async () => run.out.stdout !== '')
+  const exports = { Kind: 'exported-services', Name: 'default', Services: [{ Name: 'api', Consumers: [{ Peer: 'nobody' }] }] }
+  await call(port, '/v1/config', { method: 'PUT', body: exports })
+  await until('the problem has begun', async () => orphaned().length > 1)
+  await call(port, '/v1/config/exported-services/default', { method: 'DELETE' })
+  await until('it has ended', async () => orphaned().length > 2)
+  run.kill('SIGINT')
+  t.strictSame([await run.ended, orphaned()], [0, [false, true, false]])
+})
+
 t.test('a watch that is asked to end ends what its program started', async t => {
   const run = start(agent, 'watch', '-type=services', 'sleep 300 & echo $!; wait; echo never')
   await until('it runs', async () => run.out.stdout !== '')

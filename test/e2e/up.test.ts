@@ -1,9 +1,11 @@
 // Two hosts of `isthmus up --foreground`, each on a loopback address of its own: mistakes, restarts and removal. docs/first-share.md has the
 // plain scenario, and scripts/systemd-hosts.sh runs it under systemd.
+import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
-import { appendFileSync, chmodSync, cpSync, existsSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { appendFileSync, chmodSync, cpSync, existsSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs'
 import { createServer, request as httpRequest, type IncomingMessage } from 'node:http'
 import { dirname, join } from 'node:path'
+import { json } from 'node:stream/consumers'
 import t from 'tap'
 import { accessors } from '../../src/cli/commands/up/host.ts'
 import { connectError } from '../../src/cli/poll.ts'
@@ -206,6 +208,32 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     rmSync(link)
     t.match(await acme.must('status'), `${link} is gone`)
     symlinkSync(cliPath, link)
+  })
+
+  await t.test('--notify', async t => {
+    const events: string[] = []
+    let status = 404
+    const receiver = createServer(async (request, response) => {
+      events.push(((await json(request)) as { Event: string }).Event)
+      response.writeHead(status).end()
+    })
+    const [hookPort] = await freePorts(1)
+    await once(receiver.listen(hookPort, '127.0.0.1').unref(), 'listening')
+    const mistake = (await acme.up('--notify', 'hooks.example/s3cret')).log()
+    t.match(mistake, '--notify needs one http or https URL')
+    const first = (await acme.up('--notify', `http://127.0.0.1:${hookPort}/s3cret`)).log()
+    t.match(first, 'Warning: Notifications are not delivered: the receiver answers 404.', 'a new URL is tested')
+    t.has(await acme.problems(), { length: 1, 0: { Kind: 'notify-failing', Severity: 'warning' } }, 'and its failure stays a warning')
+    const shown = await Promise.all(['status', 'check', 'info', 'debug --output -'].map(async each => (await acme.run(each)).stdout))
+    t.notMatch([mistake, first, acme.log(), ...shown].join(), 's3cret', 'no output has the URL')
+    const holders = String(execFileSync('grep', ['-rl', 's3cret', acme.directory])).trim()
+    t.strictSame([holders, statSync(holders).mode & 0o777], [join(acme.directory, 'agent', 'notify-url'), 0o600], 'one private file has')
+    status = 200
+    t.match((await acme.up('--notify-test')).log(), 'The webhook has accepted a test message.')
+    t.strictSame([...new Set(events)], ['test'])
+    await until('the warning has ended', async () => (await acme.problems()).length === 0)
+    await acme.up('--no-notify')
+    t.notOk(existsSync(holders), '--no-notify deletes the URL')
   })
 
   await t.test('revoking and removing', async t => {

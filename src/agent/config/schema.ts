@@ -215,6 +215,9 @@ export const FileConfig = z.object({
   telemetry: Telemetry.prefault({}),
   /** The directory for seven daily backups. */
   backupDir: ofServers(z.string().min(1).optional(), 'only a server has the data'),
+  /** Files that hold the secret URLs of the webhooks for problems and for the heartbeat. */
+  notifyUrlFile: z.string().min(1).optional(),
+  heartbeatUrlFile: z.string().min(1).optional(),
   ...joinKeys,
 })
 export type FileConfig = z.infer<typeof FileConfig>

@@ -26,6 +26,7 @@ import { downImports, importProblems } from './import-problems.ts'
 import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
 import { limitProblems } from './limit-problems.ts'
 import { memberProblems } from './member-problems.ts'
+import { type HookFailure, hookProblem } from './notified-problems.ts'
 import { orphanedAccess } from './orphaned-access.ts'
 import { peerProblems } from './peer-problems.ts'
 import { type Found, type ClusterFacts, inOrder, problemsOf } from './problems.ts'
@@ -48,6 +49,7 @@ export interface Facts {
   earlyTokens: EarlyTokens
   appliedFiles: AppliedEntry[]
   openRestrictions: OpenRestriction[]
+  hookFailures: readonly HookFailure[]
   /** True if `isthmus up` runs this server, whose operator gets advice in the terms of that command. */
   isUp: boolean
   /** True if the data is lost when the server stops. */
@@ -57,8 +59,8 @@ export interface Facts {
   explain: (source: ServiceName, service: string) => WhyReport
 }
 
-/** `problems` is the live list of `top`. `causes` is the list of `status`, `check`, the UI and the alerts. */
-export type View = TrafficRows & { problems: Problem[]; causes: () => Problem[] }
+/** `problems` is the live list of `top`. `causes` is the list of `status`, `check`, the UI and the alerts. `all` has both. */
+export type View = TrafficRows & { problems: Problem[]; causes: () => Problem[]; all: () => Problem[] }
 
 export function viewOf(facts: Facts, by: Authorizer): View {
   const { scene, servers, left, peerClocks, backup, ca, namesServer, ofPlatform } = facts
@@ -99,11 +101,12 @@ export function viewOf(facts: Facts, by: Authorizer): View {
   const standing = () => [
     ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles)] : []),
     ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
-    ...(isOperator ? missingBackup(facts) : []),
+    ...(isOperator ? [...missingBackup(facts), ...facts.hookFailures.map(hookProblem)] : []),
     ...earlyTokenProblems(facts.earlyTokens, by),
   ]
-  let causes: Problem[] | undefined
-  return { ...rows, problems, causes: () => (causes ??= withoutConsequences(inOrder([...problems, ...standing()]), scene)) }
+  let [found, causes]: (Problem[] | undefined)[] = []
+  const all = () => (found ??= inOrder([...problems, ...standing()]))
+  return { ...rows, problems, all, causes: () => (causes ??= withoutConsequences(all(), scene)) }
 }
 
 function loadOf({ requests, connections, upstreams }: ServiceTraffic): number {

@@ -27,6 +27,7 @@ import { ProxyQueries } from '../traffic/proxy-queries.ts'
 import type { EarlyTokens } from './clock-problems.ts'
 import { type Facts, type View, viewOf } from './findings.ts'
 import { type LeftNode } from './left-sidecars.ts'
+import { type HookFailure, ofLeader, type ProblemReading } from './notified-problems.ts'
 import { NodeClocks } from '../traffic/node-clocks.ts'
 import { expiresSoon, type Found } from './problems.ts'
 import { ProxyReports } from '../traffic/proxy-reports.ts'
@@ -62,6 +63,8 @@ export interface TrafficOptions {
   logins?: { keyFailures: ReadonlySet<{ provider: string }> }
   /** The status of backups; set only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
+  /** The failing webhooks of this server; set only in the partition `default`. */
+  hookFailures?: () => HookFailure[]
   datacenter: string
   clock: Clock
 }
@@ -154,6 +157,11 @@ export class Traffic {
 
   async causes(by: Authorizer): Promise<Problem[]> {
     return cachedView(await (this.#round ??= this.#gather()), by).causes()
+  }
+
+  async toNotify(): Promise<ProblemReading> {
+    const view = cachedView(await (this.#round ??= this.#gather()), managementAuthorizer)
+    return ofLeader(view.causes(), view.all())
   }
 
   /** Like `causes`, but asks no proxy, peer or other server, and so omits the problems that only their answers show. */
@@ -255,6 +263,7 @@ export class Traffic {
       earlyTokens,
       appliedFiles: appliedFiles.filter(each => !each.isRemoved),
       openRestrictions,
+      hookFailures: this.#options.hookFailures?.() ?? [],
       isUp,
       isTemporary,
       streams: routed?.streams ?? [],

@@ -28,6 +28,7 @@ import type { Autopilot } from '../servers/autopilot.ts'
 import type { Servers } from '../servers/servers.ts'
 import type { AppliedFiles } from '../catalog/applied-files.ts'
 import type { Snapshots } from '../snapshots/snapshots.ts'
+import type { HookFailure } from '../diagnostics/notified-problems.ts'
 import type { Traffic } from '../diagnostics/traffic.ts'
 import type { OtherServers } from './other-servers.ts'
 import type { Coordinates } from './endpoints/catalog/coordinate.ts'
@@ -101,6 +102,7 @@ export interface AgentParts {
   autopilot: Autopilot
   localAgent: LocalAgent
   managed: ManagedServices
+  notifier: { readonly failures: HookFailure[]; test(): Promise<HookFailure[]> }
   /** Only on a client agent: sends a PUT to a server, and returns its JSON. */
   askServer?: (path: string, token: string, body: object) => Promise<unknown>
   ca: CertificateAuthority
@@ -149,7 +151,7 @@ export interface PartitionList {
 /** The parts of a non-default partition. Cluster-wide routes never get them. */
 export type PartitionParts = Omit<
   AgentParts,
-  'backup' | 'autopilot' | 'localAgent' | 'managed' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'dnsToken' | 'acl'
+  'backup' | 'autopilot' | 'localAgent' | 'managed' | 'notifier' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'dnsToken' | 'acl'
 > & { acl: PartitionAccess }
 
 /** The parts needed by the routes that a client agent serves itself, without relaying to a server. */
@@ -159,6 +161,7 @@ export type LocalParts = Pick<
   | 'tables'
   | 'localAgent'
   | 'managed'
+  | 'notifier'
   | 'askServer'
   | 'proxyNodes'
   | 'coordinates'

@@ -39,7 +39,7 @@ interface PartitionServicesOptions {
   logger: Logger
 }
 
-interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'writes' | 'health' | 'backup'> {
+interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'writes' | 'health' | 'backup' | 'hookFailures'> {
   /** A function, because the roster is created after the traffic reports, which it needs. */
   roster: () => ServerParts['roster']
   nodes: () => ServerParts['nodes']

@@ -64,6 +64,7 @@ const rows = {
   'certificate-staged': { section: 'certificates' },
   'certificate-shared': { section: 'certificates' },
   'proxy-detached': { section: 'traffic' },
+  'notify-failing': { section: 'agent' },
   'memory-small': { section: 'agent' },
   'server-down': { section: 'agent' },
   'store-member-down': { section: 'agent' },

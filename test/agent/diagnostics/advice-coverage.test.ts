@@ -16,7 +16,7 @@ const kinds = {
   /** Their advice has no command, or one that changes nothing. */
   withoutCommands: words(`
     app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
-    address-unreached app-on-one-host cache-stale import-down import-expiring update-lost memory-small
+    address-unreached app-on-one-host cache-stale import-down import-expiring update-lost memory-small notify-failing
     proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
     token-refused upstream-failover upstream-refusing upstream-slow`),
 }

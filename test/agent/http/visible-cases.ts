@@ -72,6 +72,7 @@ const intentions = '/v1/connect/intentions'
 export const visibleCases: VisibleCase[] = [
   { route: '/v1/agent/self', needs: agentRead },
   { route: '/v1/isthmus/agent-problems', needs: agentRead },
+  { method: 'POST', route: '/v1/isthmus/notify-test', needs: agentWrite },
   { route: '/v1/agent/members', rows: (json: Json[]) => json.map(each => [name(each, 'Name'), [`node:read:${name(each, 'Name')}`]]) },
   { method: 'PUT', route: '/v1/agent/maintenance', path: '/v1/agent/maintenance?enable=false', needs: ['node:write:alpha'] },
   { route: '/v1/agent/metrics', needs: agentRead },

@@ -147,7 +147,7 @@ t.test('a restriction that a proxy has not confirmed is a problem until it has, 
     until('the problem has ended', async () => (await open()).length === 0),
     'it ends by itself',
   )
-  await west.api('DELETE', '/v1/config/service-intentions/db')
+  for (const name of ['api', 'db']) await west.api('DELETE', `/v1/config/service-intentions/${name}`)
 })
 
 t.test('a sidecar that is down is named, because it may start from its cache', async t => {

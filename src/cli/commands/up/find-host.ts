@@ -9,6 +9,7 @@ import { Host } from './host.ts'
 import { nodePath, programPath } from './installation.ts'
 import { type Supervised, supervisorOf } from './supervised.ts'
 import { hasSystemd, installedDirectory } from './systemd.ts'
+import { withoutHookUrls } from './notify.ts'
 import { networkVariables } from './unit-environment.ts'
 
 export const dataDirFlag = [
@@ -45,6 +46,8 @@ export function demandRoot(alternative = ''): void {
     .join()
   const standalone = standaloneInstallation()
   const program = standalone ? [standalone.command] : [nodePath(), programPath()]
-  const command = [...(kept ? [`--preserve-env=${kept}`] : []), ...program, ...process.argv.slice(2)].map(each => shellWord(each)).join(' ')
+  const command = [...(kept ? [`--preserve-env=${kept}`] : []), ...program, ...withoutHookUrls(process.argv.slice(2))]
+    .map(each => shellWord(each))
+    .join(' ')
   throw new UserError(`Only root can change systemd's units. ${alternative}As root: sudo ${command}`)
 }

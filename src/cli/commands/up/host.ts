@@ -48,6 +48,9 @@ export interface Settings {
   maxConnections?: number | undefined
   /** The absolute path of the file that the host follows. */
   apply?: string | undefined
+  /** Set if the agent has the URL of that webhook, in its `hookFile`. */
+  notify?: true | undefined
+  heartbeat?: true | undefined
   /** Set with `--dns`. Without root, the host only answers queries at this port, and is not `isHostWide`. */
   dns?: { port: number; isHostWide: boolean } | undefined
   /** Digests of the invitations that `up` has accepted. */
@@ -71,6 +74,8 @@ interface Joined {
 
 /** The accessors are the same on every first host, so that a restored backup has the tokens that the host looks for. */
 export const accessors = { gateway: '15740005-0000-4000-8000-000000000001', sidecars: '15740005-0000-4000-8000-000000000002' } as const
+
+export const hookFile = (hook: 'notify' | 'heartbeat') => `agent/${hook}-url`
 
 const defaultPorts = { server: 8300, https: 8501, grpc_tls: 8503, gateway: 8504 }
 export type Ports = typeof defaultPorts
@@ -266,6 +271,8 @@ export class Host {
       ui_config: { enabled: true },
       telemetry: metrics && { host_metrics_address: hostPort(metrics.host, metrics.port) },
       backup_dir: backupDir,
+      notify_url_file: this.settings.notify && this.path(hookFile('notify')),
+      heartbeat_url_file: this.settings.heartbeat && this.path(hookFile('heartbeat')),
       ...(joined && {
         server: false,
         client_addr: this.loopback,

@@ -20,6 +20,7 @@ import { invitationStep } from './invitation.ts'
 import { joinStep, uncertifiedServices, undoJoin } from './join.ts'
 import { dnsStep } from './names/dns-step.ts'
 import { endNames } from './names/keeper.ts'
+import { type NotifyFlags, notifyStep, withNotifyFlags } from './notify.ts'
 import { operationStep, parseListenAddress, withOperationFlags } from './operation.ts'
 import { publicAddressStep, reachText } from './public-address.ts'
 import type { Runner } from './runner.ts'
@@ -29,7 +30,7 @@ import { inUseElsewhere } from './supervised.ts'
 import { hasSystemd, installedDirectory, Systemd } from './systemd.ts'
 import { ignoredVariables } from './unit-environment.ts'
 
-interface Flags extends SettingFlags {
+interface Flags extends SettingFlags, NotifyFlags {
   accept?: string
   join?: string
   apply?: string | false
@@ -39,7 +40,16 @@ interface Flags extends SettingFlags {
 }
 
 /** Each phase runs the steps in this order. An invitation can be used only once, so it follows the steps that can fail on a new host. */
-const steps: Step<Flags>[] = [joinStep, settingsStep, dnsStep, operationStep, invitationStep, followedFileStep, publicAddressStep]
+const steps: Step<Flags>[] = [
+  joinStep,
+  settingsStep,
+  dnsStep,
+  operationStep,
+  notifyStep,
+  invitationStep,
+  followedFileStep,
+  publicAddressStep,
+]
 
 export function registerUp(program: Command, context: CliContext): void {
   const command = program
@@ -61,7 +71,7 @@ export function registerUp(program: Command, context: CliContext): void {
     .option('--no-dns', 'remove the names again')
     .option('--foreground', 'run until stopped, without systemd or root')
     .option('--bind <ip>', 'a fixed address of this host, at which the other hosts of the cluster reach it')
-  withOperationFlags(command)
+  withNotifyFlags(withOperationFlags(command))
     .option(...dataDirFlag)
     .action(async (flags: Flags) => {
       const { host, supervisor } = await findHost(flags, context)

@@ -9,7 +9,8 @@ import { empty, json, type Reply } from '../../reply.ts'
 import { parseBool, type Query } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { encode } from '../../../../lib/shape.ts'
-import { agentProblemsPath } from '../../../../wire/status.ts'
+import { type AgentProblem, agentProblemsPath, notifyTestPath } from '../../../../wire/status.ts'
+import { type HookFailure, hookProblem } from '../../../diagnostics/notified-problems.ts'
 import { dnsProblem } from '../../../diagnostics/dns-problem.ts'
 import { ownCoordinate } from '../catalog/coordinate.ts'
 import { addressOf, leaderAddress, serverAddress, serverPort } from '../operator/status.ts'
@@ -158,11 +159,17 @@ async function maintenance(call: Call): Promise<Reply> {
 
 async function problems({ agent }: Call): Promise<Reply> {
   const { config, resolver, acl } = agent
-  if (config.ports.dns === undefined || resolver.mode !== 'enforce') return json([])
+  // The webhooks of a server are among the cluster's problems.
+  const ofHooks = config.isServer ? [] : hookProblems(agent.notifier.failures)
+  if (config.ports.dns === undefined || resolver.mode !== 'enforce') return json(ofHooks)
   const secret = agent.dnsToken()
   await resolver.learn?.(secret)
   const problem = dnsProblem(resolver.resolve(secret), secret === '', acl.settings)
-  return json(problem ? [problem] : [])
+  return json(problem ? [problem, ...ofHooks] : ofHooks)
+}
+
+function hookProblems(failures: readonly HookFailure[]): AgentProblem[] {
+  return failures.map(hookProblem).map(({ text, advice }) => ({ Text: text, Advice: advice }))
 }
 
 export const agentRoutes: Route[] = [
@@ -180,6 +187,14 @@ export const agentRoutes: Route[] = [
     needs: permission('agent', 'read', ownNode),
     what: 'lists the warnings about this agent alone, such as a DNS server without a token',
     handler: problems,
+    agentLocal: true,
+  },
+  {
+    method: 'POST',
+    path: notifyTestPath,
+    needs: permission('agent', 'write', ownNode),
+    what: "calls this agent's webhooks, and lists those that fail",
+    handler: async ({ agent }) => json(hookProblems(await agent.notifier.test())),
     agentLocal: true,
   },
   {

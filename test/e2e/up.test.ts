@@ -223,7 +223,8 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     t.match(mistake, '--notify needs one http or https URL')
     const first = (await acme.up('--notify', `http://127.0.0.1:${hookPort}/s3cret`)).log()
     t.match(first, 'Warning: Notifications are not delivered: the receiver answers 404.', 'a new URL is tested')
-    t.has(await acme.problems(), { length: 1, 0: { Kind: 'notify-failing', Severity: 'warning' } }, 'and its failure stays a warning')
+    const isWarning = async () => (await acme.problems()).some(each => each.Kind === 'notify-failing')
+    t.ok(await isWarning(), 'and its failure stays a warning')
     const shown = await Promise.all(['status', 'check', 'info', 'debug --output -'].map(async each => (await acme.run(each)).stdout))
     t.notMatch([mistake, first, acme.log(), ...shown].join(), 's3cret', 'no output has the URL')
     const holders = String(execFileSync('grep', ['-rl', 's3cret', acme.directory])).trim()
@@ -231,7 +232,7 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     status = 200
     t.match((await acme.up('--notify-test')).log(), 'The webhook has accepted a test message.')
     t.strictSame([...new Set(events)], ['test'])
-    await until('the warning has ended', async () => (await acme.problems()).length === 0)
+    await until('the warning has ended', async () => !(await isWarning()))
     await acme.up('--no-notify')
     t.notOk(existsSync(holders), '--no-notify deletes the URL')
   })

@@ -82,7 +82,7 @@ export const keys = {
   /** -> { owner }: where an imported port has led (port-owners.ts). No table reads it, and a restore keeps it. */
   portOwner: (port: number | '') => `port-owner/${port}`,
   /** -> OpenRestriction. No table reads it, and a restore leaves it alone. */
-  openRestriction: (node: string) => `open-restriction/${part(nameKey(node))}`,
+  openRestriction: (node: string, isMasked = false) => `open-restriction/${part(nameKey(node))}${isMasked ? '/masked' : ''}`,
   /** -> Posted: a problem whose beginning was posted (agent/notify). No table reads it, and a restore leaves it alone. */
   notified: (id: string) => `notified/${id}`,
   /** -> SharePeriod. */

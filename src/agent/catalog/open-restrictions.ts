@@ -16,6 +16,8 @@ export interface OpenRestriction {
   changes: string[]
   /** The node's proxies that must confirm. */
   concerned: { services: string[]; meshGateways: boolean; ofImports?: boolean | undefined }
+  /** Set if the gateways refuse these peers anyway. The sidecars' former intentions then matter only once a service is exported again. */
+  masked?: { service: string; peer: string }[] | undefined
   /** Set for an evicted host, which confirms nothing. Partners accept its certificates until this time, or until this root is dropped. */
   eviction?: { untilMs: number; rootId: string } | undefined
   /** The cause and the remedy, as in the access report. */
@@ -28,6 +30,7 @@ export type StoredRestriction = OpenRestriction & { index: number }
 
 const maxChanges = 5
 
+const keyOf = ({ node, masked }: OpenRestriction) => keys.openRestriction(node, masked !== undefined)
 const parse = ({ value, modRevision }: Entry): StoredRestriction => ({ ...(parseRecord(value) as OpenRestriction), index: modRevision })
 
 export class OpenRestrictions {
@@ -47,8 +50,8 @@ export class OpenRestrictions {
 
   /** Merges each restriction into the record of its node. Always writes, because the record's index must cover the new change. */
   async add(added: readonly OpenRestriction[]): Promise<void> {
-    const former = new Map((await this.list()).map(each => [keys.openRestriction(each.node), each]))
-    const keyed = new Map(added.map(each => [keys.openRestriction(each.node), each]))
+    const former = new Map((await this.list()).map(each => [keyOf(each), each]))
+    const keyed = new Map(added.map(each => [keyOf(each), each]))
     for (const ops of batches(Array.from(keyed, ([key, each]) => putRecord(key, merged(former.get(key), each))))) {
       const compare = ops.flatMap(op => ('key' in op ? { key: op.key, modRevision: former.get(op.key)?.index ?? 0 } : []))
       if (!(await this.#store.txn({ compare, ops })).ok) return this.add(added)
@@ -57,7 +60,7 @@ export class OpenRestrictions {
 
   /** Updates the cause, or deletes the record if there is none. Does nothing if another restriction was added meanwhile. */
   async settle({ index, ...stored }: StoredRestriction, cause?: Pick<OpenRestriction, 'text' | 'advice'>): Promise<void> {
-    const [key, next] = [keys.openRestriction(stored.node), { ...stored, ...cause }]
+    const [key, next] = [keyOf(stored), { ...stored, ...cause }]
     if (cause && isSameJson(stored, next)) return
     await this.#store.txn({ compare: [{ key, modRevision: index }], ops: [cause ? putRecord(key, next) : { op: 'delete', key }] })
   }
@@ -69,6 +72,7 @@ function merged(former: OpenRestriction | undefined, next: OpenRestriction): Ope
   return {
     ...next,
     changes: [...new Set([...former.changes, ...next.changes])].slice(-maxChanges),
+    masked: next.masked && [...new Map([...former.masked!, ...next.masked].map(each => [`${each.service}@${each.peer}`, each])).values()],
     concerned: {
       services: [...new Set([...a.services, ...b.services])],
       meshGateways: a.meshGateways || b.meshGateways,

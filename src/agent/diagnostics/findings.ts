@@ -88,7 +88,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
     ...leftSidecarProblems(left, by),
     ...capabilityProblems(scene, by),
     ...unenforcedProblems(scene.tables, by),
-    ...openRestrictionProblems(facts.openRestrictions, by),
+    ...openRestrictionProblems(facts.openRestrictions, scene.tables, by),
     ...ofPlatform.filter(({ service }) =>
       service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
     ),

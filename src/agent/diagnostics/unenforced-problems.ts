@@ -11,6 +11,7 @@ import { unenforcedOfProxy } from '../../mesh/catalog/unenforced-extension.ts'
 import type { Unenforced } from '../../mesh/config/entry-problems.ts'
 import { unboundGuard, unenforcedSetting } from '../../mesh/validation/unenforced.ts'
 import { captureSettings } from '../../mesh/plan/transparent.ts'
+import { isExportedToPeer, namesExportedTo } from '../../mesh/routing/exported.ts'
 import type { OpenRestriction } from '../catalog/open-restrictions.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
@@ -57,14 +58,18 @@ function uncapturedApps(tables: Tables, by: Authorizer): Unenforced | undefined 
 }
 
 /** A token that cannot read every name in the record learns only that there is one. */
-export function* openRestrictionProblems(records: readonly OpenRestriction[], by: Authorizer): Generator<Found> {
+export function* openRestrictionProblems(records: readonly OpenRestriction[], tables: Tables, by: Authorizer): Generator<Found> {
   if (!by.allows('mesh', 'read')) return
   const seesNames = by.allows('peering', 'read') && by.allowsAll('service', 'read') && by.allowsAll('node', 'read')
   const hidden = {
     text: 'A change that restricts access does not hold on every node.',
     advice: 'To see it, run isthmus check with a token that reads peerings, services and nodes.',
   }
-  for (const { node, changes, text, advice } of records) {
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  const isExported = ({ service, peer }: { service: string; peer: string }) =>
+    tables.peering(peer).value && (service === '*' ? namesExportedTo(exports, peer).size > 0 : isExportedToPeer(exports, service, peer))
+  for (const { node, changes, masked, text, advice } of records) {
+    if (masked && !masked.some(isExported)) continue
     const named = { text: `The restrictions of ${changes.map(each => `"${each}"`).join(', ')} do not hold on ${node}: ${text}`, advice }
     yield { kind: 'restriction-open', severity: 'critical', ...(seesNames ? named : hidden) }
   }

@@ -8,7 +8,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { abortAfter } from '../../lib/time/abort.ts'
 import { type Authorizer, managementAuthorizer } from '../../mesh/acl/authorizer.ts'
-import type { OpenRestrictions, StoredRestriction } from '../catalog/open-restrictions.ts'
+import type { OpenRestriction, OpenRestrictions, StoredRestriction } from '../catalog/open-restrictions.ts'
 import type { Duty } from '../servers/duties.ts'
 import { confirmChange, type EnforcingParts, type Unconfirmed } from './confirm-change.ts'
 import { isConcerned } from './confirmations.ts'
@@ -18,8 +18,8 @@ export type RestrictingParts = EnforcingParts & { openRestrictions: OpenRestrict
 export interface Restriction {
   /** The change in the words of its command, such as `unshare api`. */
   name: string
-  /** True if the mesh gateways alone enforce it, unless one of them is an Envoy, which keeps its open connections. */
-  isCutAtGateways?: boolean
+  /** Set if the mesh gateways alone enforce it, unless one is an Envoy, which keeps its open connections. It lists the changed intentions. */
+  masked?: OpenRestriction['masked']
   isIgnored?: (node: string) => boolean
 }
 
@@ -36,15 +36,21 @@ export async function confirmRestriction(
   restriction: Restriction | undefined,
 ): ReturnType<typeof confirmChange> {
   if (!restriction) return confirmChange(parts, given, by, signal)
-  const { name, isCutAtGateways, isIgnored } = restriction
+  const { name, masked, isIgnored } = restriction
   const first = await confirmChange(parts, given, by, abortAfter(signal, promptMs), isIgnored)
-  const needsSidecars = !isCutAtGateways || first.envoys.some(each => each.kind === 'mesh-gateway')
-  const concerned = { services: needsSidecars ? given.services : [], meshGateways: given.meshGateways, ofImports: given.ofImports }
-  const lacking = first.unconfirmed.filter(each => isLacking(each, concerned))
-  const records = lacking.map(each => ({ node: each.node!, changes: [name], concerned, ...causeOf(each) }))
+  const { services, meshGateways, ofImports } = given
+  const scopes: Pick<OpenRestriction, 'concerned' | 'masked'>[] =
+    masked && !first.envoys.some(each => each.kind === 'mesh-gateway')
+      ? [{ concerned: { services: [], meshGateways } }, { concerned: { services, meshGateways: false }, masked }]
+      : [{ concerned: { services, meshGateways, ofImports } }]
+  const records = scopes.flatMap(scope =>
+    first.unconfirmed.flatMap(each =>
+      isLacking(each, scope.concerned) ? { node: each.node!, changes: [name], ...scope, ...causeOf(each) } : [],
+    ),
+  )
   // The change is stored, so the caller needs its report. A failing store is a problem of its own.
   if (records.length > 0) await parts.openRestrictions.add(records).catch(() => {})
-  const mayConfirm = first.streams.some(each => each.state === 'pending') || (given.ofImports && lacking.length > 0)
+  const mayConfirm = first.streams.some(each => each.state === 'pending') || (ofImports && records.length > 0)
   if (!mayConfirm) return first
   const result = await confirmChange(parts, given, by, signal, isIgnored)
   // A proxy that was only slow must not be a problem once the request has succeeded.

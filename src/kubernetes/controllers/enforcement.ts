@@ -3,7 +3,9 @@
  * condition. A write is never delayed. A resource whose confirmation a former leader left open is confirmed by all proxies.
  */
 import type { CommittedChange } from '../../agent/audit/actor.ts'
-import { confirmChange, type Unconfirmed } from '../../agent/traffic/confirm-change.ts'
+import type { Unconfirmed } from '../../agent/traffic/confirm-change.ts'
+import { confirmRestriction } from '../../agent/traffic/open-restrictions.ts'
+import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { allProxies, hasProxies, proxiesOfChange, unionOf, type Concerned } from '../../agent/sharing/enforcing-proxies.ts'
 import { sharingView } from '../../agent/sharing/sharing-view.ts'
 import { managementAuthorizer } from '../../mesh/acl/authorizer.ts'
@@ -30,6 +32,8 @@ interface Write {
   concerned: Concerned
   outcome: Outcome
   attempts: number
+  /** True until a write that may restrict access has been recorded for the proxies that lack it. */
+  mayRestrict: boolean
 }
 
 const confirmed: Outcome = { status: 'True', reason: 'Confirmed', message: '' }
@@ -59,7 +63,7 @@ export class Enforcement {
   written(kind: ResourceKind, source: string, changes: readonly CommittedChange[]): void {
     if (changes.length === 0) return
     const view = sharingView({ tables: this.#scope.parts.tables, datacenter: this.#scope.cluster.agent.config.datacenter })
-    this.#await(kind, source, unionOf(changes.map(each => proxiesOfChange(each, view))))
+    this.#await(kind, source, unionOf(changes.map(each => proxiesOfChange(each, view))), changes.some(mayRestrict))
   }
 
   outcomeOf(kind: ResourceKind, resource: CustomResource): Outcome {
@@ -69,12 +73,12 @@ export class Enforcement {
     return write?.outcome ?? (isStored ? confirmed : this.#await(kind, keyOf(resource), allProxies))
   }
 
-  #await(kind: ResourceKind, source: string, added: Concerned): Outcome {
+  #await(kind: ResourceKind, source: string, added: Concerned, restricts = false): Outcome {
     const id = `${kind.kind}/${source}`
     const former = this.#writes.get(id)
     const concerned = former && former.outcome.status !== 'True' ? unionOf([former.concerned, added]) : added
     const outcome = hasProxies(concerned) ? pending : confirmed
-    this.#writes.set(id, { kind, source, concerned, outcome, attempts: 0 })
+    this.#writes.set(id, { kind, source, concerned, outcome, attempts: 0, mayRestrict: restricts || former?.mayRestrict === true })
     this.#queue.add(id)
     return outcome
   }
@@ -87,7 +91,9 @@ export class Enforcement {
       if (!cluster.resources.get(write.kind)!.items.has(write.source)) this.#writes.delete(id)
       return
     }
-    const { unconfirmed } = await confirmChange(parts, write.concerned, managementAuthorizer, this.#stop.signal)
+    const restriction = write.mayRestrict ? { name: id } : undefined
+    const { unconfirmed } = await confirmRestriction(parts, write.concerned, managementAuthorizer, this.#stop.signal, restriction)
+    write.mayRestrict = false
     const message = this.#describe(unconfirmed, write.source.split('/')[0]!)
     const former = write.outcome
     write.outcome = unconfirmed.length > 0 ? { status: 'False', reason: 'NotConfirmed', message } : confirmed
@@ -110,4 +116,11 @@ export class Enforcement {
       )
     return texts.join(' ').slice(0, 900)
   }
+}
+
+/** Only a new export, and new intentions that merely allow, certainly restrict nothing. */
+function mayRestrict({ kind, before, after }: CommittedChange): boolean {
+  if (before) return true
+  if (kind !== 'service-intentions') return kind !== 'exported-services'
+  return (after as ServiceIntentions).sources.some(each => each.action !== 'allow' || each.limits)
 }

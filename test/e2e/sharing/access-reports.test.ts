@@ -21,6 +21,7 @@ const passes = async () => (await call(scene.apiPort, '/', { timeoutMs: 5000 }).
 const tunnels = async () => (await exchange(scene.dbPort, 'x').catch(() => '')) === 'Xbye'
 const share = (callers = web) => isthmus(`share api db --with ${callers}`).then(() => until('calls pass', passes))
 
+const openRestrictions = async () => (await isthmus('status')).stdout.match(/The restrictions of .*/g) ?? []
 const childrenOf = (pid: number) => readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').trim().split(' ').map(Number)
 
 /** Runs each command that the output advises to end an access. */
@@ -131,23 +132,34 @@ t.test('unshare fails and names a proxy that is frozen', async t => {
 })
 
 t.test('a restriction that a proxy has not confirmed is a problem until it has, also after a crash of the agent', async t => {
-  const open = async () => (await isthmus('status')).stdout.match(/The restrictions of .*/g) ?? []
   await share(`${web},job@${eastName}`)
-  await until('earlier restrictions hold', async () => (await open()).length === 0)
+  await until('earlier restrictions hold', async () => (await openRestrictions()).length === 0)
   await whileFrozen(west.proxies.get('db')!, async () => {
     const denial = { Kind: 'service-intentions', Name: 'db', Sources: [{ Name: 'web', Peer: eastName, Action: 'deny' }] }
     const request = west.api('PUT', '/v1/config', denial).catch(() => undefined)
-    await until('status names it', async () => (await open()).length > 0)
+    await until('status names it', async () => (await openRestrictions()).length > 0)
     await west.killAgent()
     await request
     await west.restartAgent()
     t.match(await isthmus('check'), { code: 1, stdout: /The restrictions of "config write db" do not hold on west-1: the sidecar of db/ })
   })
   await t.resolves(
-    until('the problem has ended', async () => (await open()).length === 0),
+    until('the problem has ended', async () => (await openRestrictions()).length === 0),
     'it ends by itself',
   )
   for (const name of ['api', 'db']) await west.api('DELETE', `/v1/config/service-intentions/${name}`)
+})
+
+t.test('a revocation that only the gateway enforces is a problem once the service is exported again', async t => {
+  await share()
+  await until('earlier restrictions hold', async () => (await openRestrictions()).length === 0)
+  await whileFrozen(west.proxies.get('db')!, async () => {
+    await isthmus(`unshare db --peer ${eastName}`)
+    await until('the gateway alone is enough', async () => (await openRestrictions()).length === 0)
+    await isthmus(`share db --with other@${eastName}`)
+    t.match(await openRestrictions(), [/"unshare db" do not hold on west-1: the sidecar of db/])
+  })
+  await isthmus(`unshare db --peer ${eastName}`)
 })
 
 t.test('a sidecar that is down is named, because it may start from its cache', async t => {

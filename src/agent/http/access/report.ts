@@ -124,7 +124,8 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   )
   const replacesKeys = known?.concerned !== undefined && changes.some(each => each.before)
   const mayRestrict = mayRevoke || hasTerms || consent.mayRestrict || settings.length > 0 || replacesKeys || known?.hasClosed
-  const restriction = mayRestrict ? { name: nameOfChanges(changes), isCutAtGateways } : undefined
+  const masked = isCutAtGateways ? changed.map(({ service, source }) => ({ service, peer: source.peer! })) : undefined
+  const restriction = mayRestrict ? { name: nameOfChanges(changes), masked } : undefined
   const withStopped = revoked.length + unexported.length + peers.length + imports.length > 0
   const { confirmed, unconfirmed, envoys, streams } = hasProxies(concerned)
     ? await confirmRestriction(partsOf(call), { ...concerned, withStopped }, by, call.signal, restriction)

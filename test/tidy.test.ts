@@ -502,10 +502,10 @@ t.test('test/ has the folders of src/', t => {
   const folderOf = (path: string) => dirname(path).split('/').slice(1).join('/')
   const inSource = new Set(sources.filter(path => path.startsWith('src/')).map(folderOf))
   const inTest = new Set(sources.filter(path => /^test\/(?:lib|mesh|wire|agent|proxy|cli|in-process)\//.test(path)).map(folderOf))
-  // Its tests of the simulated peering have a folder of their own.
+  // Each simulation has a folder of its own.
   t.same(
     [...inTest].filter(folder => !inSource.has(folder)),
-    ['agent/peering/simulation'],
+    ['agent/peering/simulation', 'proxy/link/simulation'],
   )
   t.end()
 })

@@ -54,6 +54,8 @@ export interface LeafOptions {
   /** Without key usage and with a subject, so that only the missing CA flag prevents its use as an issuer. */
   bare?: boolean
   days?: number
+  /** Uses an Ed25519 key, whose signatures have a fixed length. */
+  ed25519?: boolean
 }
 
 export class Mint {
@@ -78,13 +80,10 @@ export class Mint {
 
   #withNewKey(issuer: Minted | undefined, commonName: string | undefined, wish: LeafOptions): Minted {
     const paths = this.#paths()
-    const { publicKey, privateKey: keyPem } = generateKeyPairSync('ec', {
-      namedCurve: 'P-256',
-      publicKeyEncoding: { type: 'spki', format: 'der' },
-      privateKeyEncoding: { type: 'pkcs8', format: 'pem' },
-    })
+    const { publicKey, privateKey } = wish.ed25519 ? generateKeyPairSync('ed25519') : generateKeyPairSync('ec', { namedCurve: 'P-256' })
+    const keyPem = String(privateKey.export({ type: 'pkcs8', format: 'pem' }))
     writeFileSync(paths.keyPath, keyPem, { mode: 0o600 })
-    writeFileSync(paths.certPath, this.#certificate(issuer ?? { keyPem }, nameOf(commonName), publicKey, wish))
+    writeFileSync(paths.certPath, this.#certificate(issuer ?? { keyPem }, nameOf(commonName), spkiOf(publicKey), wish))
     return this.#minted(paths)
   }
 

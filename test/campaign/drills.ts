@@ -2,7 +2,7 @@
 import { renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
-import { linkLimits } from '../../src/proxy/link/link-monitor.ts'
+import { linkLimits } from '../../src/proxy/link/timing.ts'
 import { until } from '../support/until.ts'
 import { save } from './backups.ts'
 import { pathText, type Path } from './calls.ts'

@@ -9,7 +9,7 @@ import t, { type Test } from 'tap'
 import { TimerWheel } from '../../src/proxy/io/timer-wheel.ts'
 import { systemClock } from '../../src/lib/clock.ts'
 import type { MuxLimits } from '../../src/proxy/mux/limits.ts'
-import { linkLimits } from '../../src/proxy/link/link-monitor.ts'
+import { linkLimits, linkProfiles } from '../../src/proxy/link/timing.ts'
 import { setLimits } from '../support/limits.ts'
 import { MuxSession } from '../../src/proxy/mux/session.ts'
 import type { MuxStream } from '../../src/proxy/mux/stream.ts'
@@ -136,8 +136,9 @@ t.test('our client: each half ends by itself, and a reset touches nobody else', 
 })
 
 t.test('our client: pings of both sides are answered, and a slow reader is waited for', { skip }, async t => {
+  setLimits(t, linkProfiles.sidecar, { openPingMs: 100 })
   setLimits(t, linkLimits, { stalledAfterMs: 0, assumedRttMs: 0, outageToleranceMs: 0 })
-  const { session, reference } = await dial(t, { pingAfterMs: 100 })
+  const { session, reference } = await dial(t)
   const stream = session.open()!
   const heard = hear(stream)
   stream.write('e', 'latin1')

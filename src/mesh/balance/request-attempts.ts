@@ -6,11 +6,10 @@
 import type { Endpoint } from '../snapshot/snapshot.ts'
 import { addressOf } from '../snapshot/snapshot.ts'
 import type { Circuit } from './circuit.ts'
-import { defaultRetryLimits, type RetryLimits } from '../routing/balance-settings.ts'
+import { defaultRetryLimits, type OutlierLimits, type RetryLimits } from '../routing/balance-settings.ts'
 import type { Load } from './load.ts'
 import type { Outlier } from './outlier.ts'
 import type { Picker } from './picker.ts'
-import type { PooledConnection } from './pooled-connection.ts'
 import type { Affinity } from './request-hash.ts'
 import type { RetryBudget } from './retry-budget.ts'
 
@@ -45,6 +44,21 @@ export interface AttemptOutcome {
 /** The timeouts of a request: for the whole request, for one attempt, and for inactivity. */
 export type TimeLimit = 'request' | 'attempt' | 'idle'
 
+/** The connection of an attempt. proxy/upstream/pooled-connection.ts describes its members. */
+export interface AttemptConnection {
+  readonly endpoint: Endpoint
+  readonly state: 'READY' | 'BUSY' | 'DRAINING' | 'CLOSED'
+  readonly link: { readonly isStalled: boolean } | undefined
+  readonly isMultiplexed: boolean
+  readonly isFenceable: boolean
+  readonly openedAtMs: number
+  readonly silentForMs: number
+  failures: number
+  unrepeatable: number
+  nowMs(): number
+  erred(limits: OutlierLimits, instances: number): boolean
+}
+
 /** The state that all requests to one upstream have in common. */
 export interface UpstreamShare {
   readonly circuit: Circuit
@@ -55,7 +69,7 @@ export interface UpstreamShare {
   /** The sidecar at this endpoint could not reach its app. */
   unreached(endpoint: Endpoint, isFirstReport: boolean): void
   /** The endpoint responded with a server error, or aborted the request. */
-  erred(endpoint: Endpoint, connection: PooledConnection | undefined): void
+  erred(endpoint: Endpoint, connection: AttemptConnection | undefined): void
 }
 
 const noneTried: ReadonlySet<string> = new Set()
@@ -88,7 +102,7 @@ export class RequestAttempts implements Affinity {
   private upstream: UpstreamShare | undefined
   /** Endpoint of the attempt; undefined while it has no connection. */
   endpoint: Endpoint | undefined
-  private connection: PooledConnection | undefined
+  private connection: AttemptConnection | undefined
   private load: Load | undefined
   /** The attempt has a connection and has not ended. */
   private isConnected = false
@@ -126,7 +140,7 @@ export class RequestAttempts implements Affinity {
   }
 
   /** Records that the attempt `attemptId` has a connection to this endpoint. Ignored if the attempt is no longer the current one. */
-  connected(endpoint: Endpoint, attemptId: number, connection?: PooledConnection): void {
+  connected(endpoint: Endpoint, attemptId: number, connection?: AttemptConnection): void {
     if (attemptId !== this.attemptId) return
     this.endpoint = endpoint
     this.connection = connection
@@ -150,8 +164,8 @@ export class RequestAttempts implements Affinity {
   }
 
   /**
-   * Call this when the body exceeds the replay buffer. Returns true if it must be buffered anyway, because the connection is quiet and may be
-   * dead. Flow control bounds the buffer, since a quiet connection grants no window. After false, the caller must discard the buffer.
+   * Call this when the body exceeds the replay buffer. Returns true if it must be buffered anyway, because nothing arrives on the
+   * connection. Flow control bounds the buffer, since no window is granted meanwhile. After false, the caller must discard the buffer.
    */
   keepsLargeBody(): boolean {
     const { connection } = this

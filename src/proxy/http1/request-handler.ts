@@ -3,8 +3,7 @@
  * client connection. Its requests are handled one after another, so calls of `open` and `finished` alternate, and a handler may reuse its
  * objects.
  */
-import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
-import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import type { AttemptConnection, RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { FailureReason } from '../../mesh/records/failure-reasons.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { RequestHead, ResponseHead } from './head.ts'
@@ -97,7 +96,7 @@ export interface UpstreamStream {
   isUpgraded?: boolean
   stream: ByteStream
   /** The pooled connection that carries the stream. Absent if the stream carries only one request. */
-  readonly connection?: PooledConnection
+  readonly connection?: AttemptConnection
   /** The stream was used before, so it may have been closed in the meantime. */
   reusable: boolean
   /**

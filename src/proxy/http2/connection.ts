@@ -248,7 +248,7 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
       return
     }
     const isIsthmus = (this.socket as TLSSocket).alpnProtocol === isthmusHttp2
-    session.link.check(nowMs, Infinity, isIsthmus)
+    session.link.check(nowMs, { hasStreams: true, hasInFlight: true, isIdle: false, measuresRtt: isIsthmus })
     const wallMs = this.timers.clock.nowMs()
     for (const exchange of this.exchanges) exchange.check(nowMs, wallMs)
     if (this.closesMs > 0 && nowMs >= this.closesMs) session.close()

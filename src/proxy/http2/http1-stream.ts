@@ -10,11 +10,14 @@ import { RequestHead } from '../http1/head.ts'
 import { defaultHttp1Limits } from '../http1/limits.ts'
 import { GrowingBuffer } from '../http1/growing-buffer.ts'
 import { unreachedHeader } from '../http1/app-unreached.ts'
-import type { Channel } from './channel.ts'
+import type { Carrier } from './carrier.ts'
 import { readResponse, trailersOf, type ResponseHead } from './fields.ts'
 import { errorCode } from './wire/frames.ts'
 import type { Head } from './wire/session.ts'
 import type { Http2Stream, StreamOwner } from './wire/stream.ts'
+import type { Http2Session } from './wire/session.ts'
+
+type Channel = Carrier & { readonly session: Http2Session }
 
 /** Fields that concern only the client's connection, or that HTTP/2 expresses differently. */
 const notForwarded = new Set(['host', 'transfer-encoding', 'connection', 'upgrade'])

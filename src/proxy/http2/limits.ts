@@ -70,8 +70,6 @@ export interface ChannelLimits {
   maxStreams: number
   /** Measures the link, and sends a PING on silent connections to an address with requests in progress. */
   probe: boolean
-  /** How long the connection may be silent before a PING is sent. */
-  pingAfterMs: number
   /** How long a draining connection without streams waits for the server to close it, before this side does. */
   farewellMs: number
 }
@@ -79,7 +77,6 @@ export interface ChannelLimits {
 export const upstreamChannelLimits: Readonly<ChannelLimits> = {
   maxStreams: 128,
   probe: true,
-  pingAfterMs: 200,
   farewellMs: 5000,
 }
 

@@ -1,8 +1,10 @@
 /**
- * Measures the round-trip time (RTT) of a multiplexed or HTTP/2 connection with pings, and detects that it has stopped making progress. Any
- * received byte is progress, and so is a blocked write that completes. At most one ping is outstanding.
+ * Measures a multiplexed or HTTP/2 connection with pings: its round-trip time (RTT), and how long it has made no progress. Any received
+ * byte is progress, and so is a blocked write that completes. At most one ping is outstanding. health.ts decides what follows.
  */
 import type { Clock } from '../../lib/clock.ts'
+import { assess, isIdleAfter, overdueMsOf, stateOf, type LinkFacts, type LinkState, type LinkUse } from './health.ts'
+import { linkLimits, type LinkProfile } from './timing.ts'
 
 export interface LinkTransport {
   /** Byte counts of the connection: `written` were accepted by the socket, `pending` wait for it. */
@@ -17,56 +19,9 @@ export interface LinkTransport {
   measured(): void
 }
 
-export const linkLimits = {
-  /** A ping is overdue after `overdueMs` plus `overdueRtts` round trips, which allows for one retransmission. */
-  overdueMs: 150,
-  overdueRtts: 3,
-  /** Bounds for the RTT in that deadline: the value assumed before the first measurement, and the most that queueing may raise it to. */
-  assumedRttMs: 300,
-  maxQueuedRttMs: 1000,
-  /** A connection is stalled when a ping has been overdue for this time. */
-  stalledAfterMs: 2500,
-  /**
-   * A connection is congested if a ping takes `congestedMs` longer than the RTT. The state lasts for `congestedForMs`, because a transfer
-   * refills the queue in bursts.
-   */
-  congestedMs: 1000,
-  congestedForMs: 10_000,
-  /** The default for the longest network outage that in-flight requests survive. */
-  outageToleranceMs: 30_000,
-  /**
-   * The default outage tolerance for TCP connections within a cluster, such as database sessions. They survive as long as they would under
-   * TCP keep-alive (lib/dial/keep-alive.ts).
-   */
-  localTcpToleranceMs: 75_000,
-  /**
-   * A connection without calls or data for `quietMs` is quiet. It is then pinged only after `quietPingMs`, which is below the idle timeouts
-   * of common load balancers and NATs.
-   */
-  quietMs: 60_000,
-  quietPingMs: 25_000,
-  /** The longest wait for a peer to replace a quiet reverse session that was lost. */
-  redialWaitMs: 30_000,
-  /** The RTT is measured this often while there is little traffic. */
-  measureEveryMs: 10_000,
-  /** If this many bytes were transferred around a ping, its measurement may include the connection's own queue. */
-  busyBytes: 64 * 1024,
-  /**
-   * Received data is acknowledged after `acknowledgeBytes`, and at most once per RTT. That interval is clamped between `acknowledgeMs` and
-   * `maxAcknowledgeMs`.
-   */
-  acknowledgeBytes: 16 * 1024,
-  acknowledgeMs: 150,
-  maxAcknowledgeMs: 300,
-  /**
-   * Most time that one gap between two checks counts as silence. A longer gap means that this process was paused, and could not have
-   * received anything.
-   */
-  maxCheckGapMs: 1000,
-}
-
-export class LinkMonitor {
+export class LinkMonitor implements LinkFacts {
   readonly clock: Clock
+  profile: LinkProfile
   /** The RTT without the connection's own queue, and the last measurement; 0 before the first one. */
   rttMs = 0
   sampleMs = 0
@@ -77,9 +32,9 @@ export class LinkMonitor {
   sampleBytes = 0
   /** Time without calls or data. The owner of the connection resets it. */
   idleMs = 0
-  /** The connection has been quiet, so its path may be gone. It gets no call until it has answered the ping of `wake`. */
-  isUnconfirmed = false
-  onConfirmed: (() => void) | undefined
+  /** The path of a quiet link may be gone. It gets no call until it has answered the ping of `wake`, which `onAwake` reports. */
+  isQuiet = false
+  onAwake: (() => void) | undefined
   private readonly transport: LinkTransport
   private previousSampleMs = 0
   private unloadedSampleMs = Infinity
@@ -99,8 +54,9 @@ export class LinkMonitor {
   private acknowledged = 0
   private acknowledgedAtMs: number
 
-  constructor(transport: LinkTransport, clock: Clock) {
+  constructor(transport: LinkTransport, clock: Clock, profile: LinkProfile) {
     this.transport = transport
+    this.profile = profile
     this.clock = clock
     this.checkedAtMs = this.pingedAtMs = this.confirmedAtMs = this.acknowledgedAtMs = clock.monotonicMs()
   }
@@ -113,24 +69,21 @@ export class LinkMonitor {
     return this.hasProgress ? 0 : this.silentMs
   }
 
-  /** How long a ping has been overdue without any progress; negative if none is. */
   get overdueMs(): number {
-    if (this.hasProgress || this.unansweredMs === 0) return -1
-    const { overdueMs, overdueRtts, assumedRttMs, maxQueuedRttMs } = linkLimits
-    const rttMs = this.rttMs === 0 ? assumedRttMs : Math.min(this.sampleMs, maxQueuedRttMs)
-    return this.unansweredMs - overdueMs - overdueRtts * rttMs
+    return this.hasProgress || this.unansweredMs === 0 ? -1 : overdueMsOf(this.unansweredMs, this.sampleMs)
   }
 
+  /** True in the states `silent` and `stalled`. */
   get isSilent(): boolean {
     return this.overdueMs >= 0
   }
 
-  get isQuiet(): boolean {
-    return this.idleMs >= linkLimits.quietMs
+  get isIdle(): boolean {
+    return isIdleAfter(this.idleMs)
   }
 
   get isStalled(): boolean {
-    return this.overdueMs >= linkLimits.stalledAfterMs
+    return stateOf(this, this.profile) === 'stalled'
   }
 
   /** The RTT including a standing queue. A single slow measurement does not count. */
@@ -149,14 +102,6 @@ export class LinkMonitor {
 
   private get pendingMs(): number {
     return this.isPinging ? this.checkedAtMs - this.pingedAtMs : 0
-  }
-
-  /**
-   * The connection has been silent for longer than an outage of `toleranceMs` explains. TCP doubles the interval between its
-   * retransmissions, so it may resume only after twice the duration of the outage.
-   */
-  isDead(toleranceMs = linkLimits.outageToleranceMs): boolean {
-    return this.overdueMs >= 2 * toleranceMs + linkLimits.stalledAfterMs
   }
 
   read(bytes: number): void {
@@ -178,7 +123,7 @@ export class LinkMonitor {
   /** Watches the connection closely, because calls are in flight or about to be sent. */
   wake(): void {
     this.idleMs = 0
-    if (this.isUnconfirmed) this.ping()
+    if (this.isQuiet) this.ping()
   }
 
   /** Sends a ping, unless one is outstanding. */
@@ -206,9 +151,9 @@ export class LinkMonitor {
     if (!this.isBusy) this.confirm(Math.min(this.sampleMs, this.unloadedSampleMs))
     else if (this.rttMs === 0 || this.sampleMs < this.rttMs) this.rttMs = this.sampleMs
     this.transport.measured()
-    if (this.isUnconfirmed && !this.isQuiet) {
-      this.isUnconfirmed = false
-      this.onConfirmed?.()
+    if (this.isQuiet && !this.isIdle) {
+      this.isQuiet = false
+      this.onAwake?.()
     }
     return true
   }
@@ -220,11 +165,8 @@ export class LinkMonitor {
     this.confirmedAtMs = this.pingedAtMs
   }
 
-  /**
-   * Called periodically. Sends a ping after `pingAfterMs` of silence. If `measures` is true, an active connection is pinged too, to keep
-   * its RTT current.
-   */
-  check(nowMs: number, pingAfterMs: number, measures: boolean): void {
+  /** Call this periodically. Sends a ping if one is due, and returns the state. */
+  check(nowMs: number, use: LinkUse): LinkState {
     const { written, pending } = this.transport.writer
     const hasProgress = this.hasProgress || written > this.blockedAt
     const gapMs = Math.min(nowMs - this.checkedAtMs, linkLimits.maxCheckGapMs)
@@ -234,12 +176,14 @@ export class LinkMonitor {
     this.blockedAt = pending > linkLimits.busyBytes ? written : Infinity
     this.checkedAtMs = nowMs
     this.idleMs += gapMs
-    this.isUnconfirmed ||= this.isQuiet
+    this.isQuiet ||= this.isIdle
     this.hasProgress = false
     if (this.pendingMs - this.rttMs > linkLimits.congestedMs) this.congestedUntilMs = nowMs + linkLimits.congestedForMs
     const isOutdated = sincePingMs >= linkLimits.measureEveryMs || this.transferred - this.bytesAtPing >= linkLimits.busyBytes
     // Measure a second time without waiting, because the first measurement often includes the work of setting up the connection.
     const isDue = isOutdated || this.previousSampleMs === 0
-    if (this.silentMs >= pingAfterMs || (measures && hasProgress && isDue)) this.ping()
+    const { state, pingAfterMs } = assess(this, use, this.profile)
+    if (this.silentMs >= pingAfterMs || (use.measuresRtt && !use.isIdle && hasProgress && isDue)) this.ping()
+    return state
   }
 }

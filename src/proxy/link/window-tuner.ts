@@ -3,8 +3,9 @@
  * any of them is being read. On a short link the initial windows cover the bandwidth-delay product, and it does nothing.
  */
 import type { Timer } from '../../lib/clock.ts'
-import { linkLimits, type LinkMonitor } from './link-monitor.ts'
+import type { LinkMonitor } from './link-monitor.ts'
 import type { StreamWindow } from './stream-window.ts'
+import { linkLimits } from './timing.ts'
 
 /** From this RTT on, a link counts as long and its windows are tuned. At this RTT, an initial window carries about 1 Gbit/s. */
 const longLinkMs = 2

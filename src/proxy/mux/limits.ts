@@ -1,5 +1,4 @@
 /** All limits of the multiplexer and their defaults. */
-import { linkLimits } from '../link/link-monitor.ts'
 
 export interface MuxLimits {
   /**
@@ -11,14 +10,6 @@ export interface MuxLimits {
   maxUnsentBytes: number
   /** A batch of this size is sent without waiting for the end of the event loop turn. */
   flushBytes: number
-  /** A ping is sent when nothing was received for this time. */
-  pingAfterMs: number
-  /** Replaces `pingAfterMs` while requests to the same address wait for a response. */
-  awaitedPingAfterMs: number
-  /** Replaces `pingAfterMs` while the session has no stream. */
-  unusedPingAfterMs: number
-  /** Replaces the times above while the session is quiet. */
-  quietPingAfterMs: number
   /** A stream that has sent nothing for this time gives back the window that it was granted beyond the initial one. */
   idleWindowMs: number
   /**
@@ -40,11 +31,6 @@ export const defaultMuxLimits: Readonly<MuxLimits> = {
   maxStreams: 256,
   maxUnsentBytes: 512 * 1024,
   flushBytes: 256 * 1024,
-  pingAfterMs: 5000,
-  awaitedPingAfterMs: 200,
-  unusedPingAfterMs: Infinity,
-  // The client pings earlier, so that one ping serves both sides.
-  quietPingAfterMs: linkLimits.quietPingMs + 5000,
   idleWindowMs: 5000,
   maxIdleFramesPerSecond: 10_000,
   maxUntakenFrames: 16_384,

@@ -10,7 +10,9 @@ import { chargeSession, type BufferAccount, type BufferingSession } from '../io/
 import { ProofChannel } from '../io/proof-channel.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { readUint32 } from '../io/uint32.ts'
+import type { LinkUse } from '../link/health.ts'
 import { LinkMonitor } from '../link/link-monitor.ts'
+import { linkProfiles, type LinkProfile } from '../link/timing.ts'
 import { WindowTuner } from '../link/window-tuner.ts'
 import { flag, frame, goAway, headerBytes } from './frames.ts'
 import { defaultMuxLimits, type MuxLimits } from './limits.ts'
@@ -25,16 +27,14 @@ export interface MuxOptions {
   onGoAway?: () => void
   /** Called once, after every stream was closed. */
   onClose?: () => void
-  /** True while requests to the same address wait for a response. A silent connection is then pinged sooner. */
-  isAwaited?: () => boolean
-  /** Replaces the session's own finding that it is quiet. */
-  isQuiet?: () => boolean
+  /** The default is that of a sidecar in this role. */
+  profile?: LinkProfile
+  /** Called at each check. It adds to the session's own facts, or replaces them. */
+  use?: () => Partial<LinkUse>
   /** Receives the other side's `announceQuiet`. */
   onQuiet?: (isQuiet: boolean) => void
   /** The longest network outage that open streams survive, if it is configured. */
   outageToleranceMs?: (() => number | undefined) | undefined
-  /** Set by a server that has dialed the connection and can replace it. Like a client, it then closes a stalled session without streams. */
-  isReplaceable?: boolean
   limits?: Partial<MuxLimits>
   timers?: TimerWheel
 }
@@ -128,7 +128,11 @@ export class MuxSession implements Watched, BufferingSession {
         this.tuner.measured()
       },
     }
-    this.link = new LinkMonitor(transport, this.timers.clock)
+    this.link = new LinkMonitor(
+      transport,
+      this.timers.clock,
+      options.profile ?? linkProfiles[options.role === 'client' ? 'sidecar' : 'server'],
+    )
     this.account = chargeSession(socket, this)
     this.tuner = new WindowTuner(this.link, (id, increment) => this.control(frame.window, 0, id, increment), this.account)
     readDirectly(socket, chunk => this.read(chunk))
@@ -305,10 +309,15 @@ export class MuxSession implements Watched, BufferingSession {
     const { link, limits, hasInFlight } = this
     const unusedFor = this.streams.size > 0 ? 0 : nowMs - this.unusedSince
     if (this.leaving && unusedFor >= (hasInFlight ? limits.deliveryMs : limits.farewellMs)) return this.destroy()
-    link.check(nowMs, this.pingAfterMs, link.rttMs > 0 && !this.isQuiet)
-    // A server cannot know whether the client has sent a request into the outage.
-    const outlastsOutage = hasInFlight || (this.options.role === 'server' && this.options.isReplaceable !== true)
-    if (outlastsOutage ? link.isDead(this.options.outageToleranceMs?.()) : link.isStalled) return this.fail('silent')
+    const use: LinkUse = {
+      hasStreams: this.streams.size > 0,
+      hasInFlight,
+      isLeaving: this.leaving,
+      isIdle: link.isIdle,
+      measuresRtt: link.rttMs > 0,
+      outageToleranceMs: this.options.outageToleranceMs?.(),
+    }
+    if (link.check(nowMs, Object.assign(use, this.options.use?.())) === 'dead') return this.fail('silent')
     if (this.options.role === 'server' && unusedFor >= limits.unusedMs) this.goAway()
     if (nowMs - this.sweptAt < limits.idleWindowMs) return
     this.sweptAt = nowMs
@@ -324,18 +333,6 @@ export class MuxSession implements Watched, BufferingSession {
    */
   private get hasInFlight(): boolean {
     return this.streams.size > 0 || this.deliveredEnds < this.sentEnds
-  }
-
-  private get isQuiet(): boolean {
-    return this.options.isQuiet?.() ?? this.link.isQuiet
-  }
-
-  private get pingAfterMs(): number {
-    const { limits } = this
-    if (this.streams.size === 0 && this.leaving) return this.hasInFlight ? limits.pingAfterMs : Infinity
-    if (this.options.isAwaited?.() === true) return limits.awaitedPingAfterMs
-    const usualMs = this.streams.size === 0 ? limits.unusedPingAfterMs : limits.pingAfterMs
-    return this.isQuiet ? Math.max(usualMs, limits.quietPingAfterMs) : usualMs
   }
 
   private flagsOf(stream: MuxStream): number {

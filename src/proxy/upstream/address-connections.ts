@@ -2,10 +2,11 @@
  * The connections of a pool to one address. Decides which one carries the next request, when an extra one is opened, and which are
  * replaced. Invariant: `ready` holds exactly the connections whose state is READY.
  */
-import type { ConnectionGroup, PooledConnection } from '../../mesh/balance/pooled-connection.ts'
 import type { Clock } from '../../lib/clock.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
+import { growsAt, needsRewarm, type PoolUse } from './demand.ts'
 import type { PoolLimits } from './pool-limits.ts'
+import type { PooledConnection } from './pooled-connection.ts'
 
 /** A connection that is being opened. */
 export interface Dial {
@@ -48,13 +49,15 @@ const lagging = { factor: 1.5, marginMs: 100 } as const
  */
 const churn = { lastsMs: 1000, busyRequests: 16 } as const
 
-export class AddressConnections<Lease> implements ConnectionGroup {
+export class AddressConnections<Lease> {
   readonly address: string
   readonly all = new Set<PooledConnection<Lease>>()
   readonly dials: Dial[] = []
   requests = 0
+  /** The limit of concurrent requests on one connection, as the server last announced it. */
   serverRequests = Infinity
-  isSuspect = false
+  /** True if a connection is silent or congested. The others are then pinged, too. */
+  hasLatePing = false
   /** If true, one multiplexed connection stays open even without requests. */
   isWarm = false
   /** Number of requests in progress at which another connection is opened. */
@@ -103,18 +106,15 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return this.dials.length > 0 || (!this.hasMinConnections && this.nowMs() >= this.#retryAtMs)
   }
 
+  /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */
   get rttMs(): number {
     return Math.min(...this.#multiplexed.map(({ link }) => (link!.isSilent ? 0 : link!.rttMs) || Infinity))
   }
 
-  /**
-   * Returns true if the caller must open a connection now, because no open one would be usable for the next request. Returns true at most
-   * once per `rewarmMs`. A quiet pool only replaces a connection that works, or all idle callers of a restarted server would dial at once.
-   */
-  takeRewarm(nowMs: number, isQuiet: boolean): boolean {
-    if (isQuiet && this.#multiplexed.every(each => each.isSilent)) return false
-    if (this.dials.length > 0 || this.expectedRequests === 1 || nowMs < this.#rewarmAtMs) return false
-    if (!this.mayDial || this.#multiplexed.some(each => !each.isExpiring && !each.isSilent && !each.isCongested)) return false
+  /** Returns true if the caller must open a connection now to keep the address warm, at most once per `rewarmMs`. */
+  takeRewarm(nowMs: number, use: PoolUse): boolean {
+    if (this.dials.length > 0 || this.expectedRequests === 1 || nowMs < this.#rewarmAtMs || !this.mayDial) return false
+    if (!needsRewarm(this.#multiplexed, use)) return false
     this.#rewarmAtMs = nowMs + this.#limits.rewarmMs
     return true
   }
@@ -192,7 +192,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     if (replaceBeforeMs > 0) this.#replaceOne(replaceBeforeMs)
     const multiplexed = this.#multiplexed
     const hasSilent = [...this.all].some(({ link }) => link?.isSilent === true && !link.isStalled)
-    this.isSuspect = hasSilent || multiplexed.some(({ isCongested }) => isCongested)
+    this.hasLatePing = hasSilent || multiplexed.some(({ isCongested }) => isCongested)
     this.#setSilent(hasSilent && multiplexed.every(({ isSilent }) => isSilent))
     if (this.isWarm) markLagging(multiplexed)
     this.recount()
@@ -200,20 +200,19 @@ export class AddressConnections<Lease> implements ConnectionGroup {
 
   /** Decides when the next connection is opened. Called when a connection opens, closes or expires. */
   recount(): void {
-    const { maxConnections, busyRequests, leavingMs } = this.#limits
+    const { maxConnections, leavingMs } = this.#limits
     this.growAt = Infinity
     if (this.expectedRequests === 1 || this.dials.length > 0) return
     const nowMs = this.nowMs()
     if (nowMs < this.#retryAtMs) return
-    let [count, leaving] = [0, 0]
+    let [open, leaving] = [0, 0]
     for (const connection of this.all) {
-      if (connection.state !== 'DRAINING') count += connection.isExpiring ? 0 : 1
+      if (connection.state !== 'DRAINING') open += connection.isExpiring ? 0 : 1
       else if (nowMs - connection.drainingSinceMs < leavingMs) leaving += 1
     }
-    if (count >= maxConnections) return
-    const isEnough = count >= this.#minConnections || (count > 0 && count + leaving >= this.#minConnections)
-    this.growAt = isEnough ? count * (nowMs < this.#churnsUntilMs ? churn.busyRequests : busyRequests) : 0
-    if (count === 1 && this.#owner.isSinglePath?.()) this.growAt = Math.max(this.growAt, 2)
+    const { busyRequests } = nowMs < this.#churnsUntilMs ? churn : this.#limits
+    const isSinglePath = this.#owner.isSinglePath?.() === true
+    this.growAt = growsAt({ open, leaving, min: this.#minConnections, max: maxConnections, busyRequests, isSinglePath })
   }
 
   // Called by connections.
@@ -222,6 +221,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return this.#owner.clock.monotonicMs()
   }
 
+  /** How long a connection had been idle when the server last closed one; Infinity if the server has closed none lately. */
   get serverIdleMs(): number {
     return this.nowMs() < this.#serverIdle.untilMs ? this.#serverIdle.ms : Infinity
   }
@@ -240,6 +240,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     return remaining >= Math.max(1, Math.floor(Math.min(all.length, instances) / 2))
   }
 
+  /** The server has announced its limit of concurrent requests for one connection. */
   allowed(maxRequests: number): void {
     this.serverRequests = Math.max(1, maxRequests)
     for (const connection of this.all) connection.expectLimit?.(this.serverRequests)
@@ -251,6 +252,7 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     else ready.splice(ready.indexOf(connection), 1)
   }
 
+  /** The connection was busy, and accepts requests again. */
   ready(connection: PooledConnection<Lease>): void {
     this.#ready.push(connection)
     if (!connection.isMultiplexed && this.#ready.length > this.#limits.maxIdle) connection.drain()
@@ -268,14 +270,17 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     this.#owner.draining(byServer && connection.isMultiplexed)
   }
 
+  /** True if the pool keeps this connection open although it is idle. */
   keepsWarm(connection: PooledConnection<Lease>): boolean {
     return this.isWarm && this.#multiplexed.at(-1) === connection
   }
 
+  /** A request has ended. `bytes` is the amount that the connection has transferred since the previous request ended. */
   completed(connection: PooledConnection<Lease>, bytes: number): void {
     this.#owner.completed(connection, bytes)
   }
 
+  /** A TCP connection has ended on a session with a short round-trip time. */
   churned(): void {
     const nowMs = this.nowMs()
     const begins = nowMs >= this.#churnsUntilMs
@@ -283,10 +288,12 @@ export class AddressConnections<Lease> implements ConnectionGroup {
     if (begins) this.recount()
   }
 
+  /** A response has arrived, so the address is not silent, whatever the last check has found. */
   heard(): void {
     this.#setSilent(false)
   }
 
+  /** Call this before any request on the connection is retried. */
   stalled({ endpoint }: PooledConnection<Lease>): void {
     this.#owner.stalled?.(endpoint)
     if (!this.isHeard) this.#owner.lost(endpoint)

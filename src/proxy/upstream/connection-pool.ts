@@ -1,14 +1,13 @@
 /**
  * The connection pool for the endpoints of one upstream, or for the app, for all protocols. `acquire` gives a request a connection that has
  * room for it. If there is none, the request waits in a FIFO queue for a connection that is being opened or that another request releases.
- * How a connection carries requests is up to its class: http1-connection.ts, mux-connection.ts, http2/channel.ts.
+ * How a connection carries requests is up to its class: http1-connection.ts, mux-connection.ts, http2-channel.ts.
  */
-import type { PooledConnection, ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
-import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import type { PooledConnection, ConnectionFacts } from './pooled-connection.ts'
+import type { AttemptConnection, RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import { addressOf, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
-import { linkLimits } from '../link/link-monitor.ts'
 import { AddressConnections, type AddressOwner, type Dial } from './address-connections.ts'
 import { poolLimits, type PoolLimits } from './pool-limits.ts'
 import { StickyRun } from './sticky-run.ts'
@@ -113,7 +112,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   /** The queue of waiting requests, oldest first. */
   readonly #line = new Set<Waiter<Lease>>()
   /** The underlying stream of each connection, for `update`. */
-  readonly #streams = new WeakMap<PooledConnection, Stream>()
+  readonly #streams = new WeakMap<AttemptConnection, Stream>()
   readonly #owner: AddressOwner<Lease>
   readonly #run: StickyRun<Lease>
   /** Whether a request has arrived since the last check, and the time of the last check at which one had. */
@@ -180,10 +179,10 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     for (let connection = kept ?? address.choose(fresh); connection !== undefined; connection = address.choose(fresh)) {
       // Even the best connection has reported an unreachable app. A new one may lead to an instance whose app is up.
       if (connection.isAvoided && address.mayGrow) break
-      if (connection.isUnconfirmed) this.#wake()
+      if (connection.isQuiet) this.#wake()
       // The connection's ping is overdue or it has been quiet, so the network may be down, and a request cannot be recalled once it is sent.
       // The request therefore waits for a new connection, or for this one to respond. A tunnel waits for its stream's acceptance instead.
-      if ((gateways !== undefined && connection.isSilent) || (attempts !== undefined && connection.isUnconfirmed)) {
+      if ((gateways !== undefined && connection.isSilent) || (attempts !== undefined && connection.isQuiet)) {
         if (attempts !== undefined && address.dials.length === 0 && address.mayDial) this.#dial(endpoint, true)
         break
       }
@@ -201,7 +200,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
    * Begins an attempt on a stream that is private to its client (NTLM, Negotiate). False if the connection is draining or belongs to
    * another pool.
    */
-  resume(connection: PooledConnection | undefined, attempts: RequestAttempts): boolean {
+  resume(connection: AttemptConnection | undefined, attempts: RequestAttempts): boolean {
     if (connection === undefined || !this.#streams.has(connection)) return false
     if (connection.state === 'DRAINING' || connection.state === 'CLOSED') return false
     attempts.connected(connection.endpoint, attempts.attemptId, connection)
@@ -324,7 +323,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
 
   /** Gives the connection to a waiting request. Returns false if the connection has just broken, or has yet to answer. */
   #serve(waiter: Waiter<Lease>, connection: PooledConnection<Lease>): boolean {
-    if (connection.isUnconfirmed) return false
+    if (connection.isQuiet) return false
     const lease = this.#addressOf(connection.endpoint).lend(connection, false)
     if (lease === undefined) return false
     waiter.attempts.connected(connection.endpoint, waiter.attemptId, connection)
@@ -418,8 +417,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   /** True if no connection is known to work, because there is none or all have been quiet. */
-  get isCold(): boolean {
-    return this.#connections().every(each => each.isUnconfirmed)
+  get isQuiet(): boolean {
+    return this.#connections().every(each => each.isQuiet)
   }
 
   /** Number of in-flight requests. */
@@ -453,17 +452,15 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     }
     if (gateways !== undefined) this.#leaveSilentGateways()
     const needsPath = this.#dialer.fenceSilent?.() === true
-    const isIdle = warm.size > 0 && this.busyCount === 0
-    const isQuiet = isIdle && nowMs - this.#usedAtMs >= linkLimits.quietMs
+    const hasRequests = warm.size > 0 && this.busyCount > 0
+    const use = { hasRequests, sinceRequestMs: nowMs - this.#usedAtMs, isSinglePath: gateways?.isSinglePath === true }
     for (const [address, endpoint] of warm) {
       const { rttMs } = address
       if (rttMs < Infinity) gateways!.measured(endpoint, rttMs)
-      // On a single path, a replacement would be as slow as the idle connection, and would add to the load that has delayed its ping.
-      if (isIdle && gateways!.isSinglePath) continue
       // An ejected endpoint is not dialed here, because the probes already do that.
       if (this.#dialer.needsNewConnection?.(endpoint) === true) continue
       // A standby gateway has a single connection, and needs its minimum number to reach every instance.
-      if (address.takeRewarm(nowMs, isQuiet) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
+      if (address.takeRewarm(nowMs, use) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
   }
@@ -494,7 +491,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     const facts = { group: address, endpoint, key, openedAtMs, expiresAtMs, limits: this.#limits, outageToleranceMs }
     const connection = this.#dialer.connection(stream, facts)
     this.#streams.set(connection, stream)
-    if (connection.link) connection.link.onConfirmed = () => this.#offer(connection)
+    if (connection.link) connection.link.onAwake = () => this.#offer(connection)
     // The key may have changed during the dial, for example because the leaf certificate was renewed.
     const isOutdated = key !== this.#key
     connection.isExpiring = isOutdated

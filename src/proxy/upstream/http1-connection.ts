@@ -3,7 +3,7 @@
  * the stream. The HTTP code keeps its listeners on it, and destroys a stream that receives anything while idle, because such data belongs
  * to no request.
  */
-import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
+import { PooledConnection, type ConnectionFacts } from './pooled-connection.ts'
 import type { UpstreamStream } from '../http1/request-handler.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { cutConnection } from '../io/retire.ts'

@@ -3,10 +3,10 @@
  * Idle streams are kept for the next requests.
  */
 import type { Socket } from 'node:net'
-import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
+import { PooledConnection, type ConnectionFacts } from './pooled-connection.ts'
 import type { UpstreamStream } from '../http1/request-handler.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
-import { type LinkMonitor, linkLimits } from '../link/link-monitor.ts'
+import type { LinkMonitor } from '../link/link-monitor.ts'
 import { flag } from '../mux/frames.ts'
 import { defaultMuxLimits } from '../mux/limits.ts'
 import { MuxSession } from '../mux/session.ts'
@@ -23,14 +23,14 @@ export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
     this.session = new MuxSession(socket, {
       role: 'client',
       timers,
-      limits: { unusedPingAfterMs: facts.limits.idlePingMs, quietPingAfterMs: linkLimits.quietPingMs },
+      profile: facts.limits.link,
       outageToleranceMs: facts.outageToleranceMs,
       onGoAway: () => this.drain(true),
       onClose: () => {
         if (this.session.fault === 'silent') this.stall()
         this.ended()
       },
-      isAwaited: () => this.isAwaited || facts.group.isSuspect,
+      use: () => ({ isAwaited: this.isAwaited || facts.group.hasLatePing, mayFailOver: this.mayFailOver }),
     })
     this.link = this.session.link
     this.link.ping()
@@ -38,6 +38,10 @@ export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
 
   /** A response from the address is expected, so a silent session is pinged sooner. */
   protected abstract get isAwaited(): boolean
+
+  protected get mayFailOver(): boolean {
+    return false
+  }
 
   destroy(): void {
     this.drain()

@@ -1,7 +1,13 @@
 /** All limits of a connection pool, and their defaults. */
-import type { ConnectionLimits } from '../../mesh/balance/pooled-connection.ts'
+import { linkProfiles, type LinkProfile } from '../link/timing.ts'
 
-export interface PoolLimits extends ConnectionLimits {
+export interface PoolLimits {
+  link: LinkProfile
+  /** Idle timeout of a connection that carries one request at a time, and of a stream of a multiplexed connection. */
+  idleMs: number
+  idleMultiplexedMs: number
+  /** How long a connection is avoided after it reported an unreachable app. Other connections to the address may lead to other instances. */
+  avoidMs: number
   /**
    * Age at which a connection accepts no more requests. Each connection subtracts a random jitter of up to 20 %, so that they do not all
    * close at once.
@@ -29,11 +35,11 @@ export interface PoolLimits extends ConnectionLimits {
 }
 
 export const poolLimits: Readonly<PoolLimits> = {
+  link: linkProfiles.sidecar,
   maxAgeMs: 300_000,
   /** This is shorter than the server's idle timeout, so that the server seldom closes a connection just as a request is sent. */
   idleMs: 30_000,
   idleMultiplexedMs: 60_000,
-  idlePingMs: Infinity,
   maxIdle: 1024,
   expectedRequests: 128,
   busyRequests: 128,
@@ -47,8 +53,7 @@ export const poolLimits: Readonly<PoolLimits> = {
   rewarmMs: 10_000,
 }
 
-/** For connections to gateways. Pings keep the entries of a NAT alive, and find a dead connection before a request does. */
-export const gatewayPoolLimits: Readonly<Partial<PoolLimits>> = { idlePingMs: 10_000 }
+export const gatewayPoolLimits: Readonly<Partial<PoolLimits>> = { link: linkProfiles.sidecarToGateway }
 /**
  * For sessions that carry TCP connections. A spare session is opened when every session is in use, so that a lost packet seldom delays more
  * than one TCP connection. `churn` in address-connections.ts is the exception.

@@ -4,7 +4,7 @@
  */
 import type { Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
-import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
+import type { PooledConnection } from './pooled-connection.ts'
 import { sessionKeyOf, type FenceableSession, type SessionKey } from '../io/fence.ts'
 
 export interface Sibling extends PooledConnection {

@@ -4,7 +4,7 @@
  * switches connections after every run instead, which still loads the instances behind them evenly.
  */
 import type { Clock } from '../../lib/clock.ts'
-import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
+import type { PooledConnection } from './pooled-connection.ts'
 
 export const runLimits = {
   /** Most requests in a run. The limit does not apply if all connections lead to the same instance. */

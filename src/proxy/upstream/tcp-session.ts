@@ -6,7 +6,7 @@
 import type { Socket } from 'node:net'
 import { ChurnSet } from '../../lib/collections/churn.ts'
 import { timerDelay } from '../../lib/duration.ts'
-import type { ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
+import type { ConnectionFacts } from './pooled-connection.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
 import type { MuxStream } from '../mux/stream.ts'
@@ -19,8 +19,6 @@ export const acceptanceLimits = {
   nearMs: 5,
   /** On longer links, a new stream waits only if an earlier one has had no reply for this many round trips. */
   lateRtts: 2,
-  /** Until it is quiet, an idle session is pinged after this time, so that few streams are sent to a host that has vanished. */
-  pingAfterMs: 1000,
 }
 
 interface OtherPaths {
@@ -53,7 +51,11 @@ export class TcpSession extends PooledSession<TcpLease> {
 
   /** True if a stream was opened recently. Established TCP connections do not count: they may be idle for days, and cannot be moved anyway. */
   protected get isAwaited(): boolean {
-    return this.facts.group.nowMs() - this.openedStreamAtMs < this.facts.limits.idlePingMs
+    return this.facts.group.nowMs() - this.openedStreamAtMs < this.facts.limits.link.unusedPingMs
+  }
+
+  protected override get mayFailOver(): boolean {
+    return this.state !== 'DRAINING' && this.paths?.hasOtherInstances() === true
   }
 
   /** A session can be congested without streams of its own, because it may share a reverse session with another session's transfer. */
@@ -82,11 +84,8 @@ export class TcpSession extends PooledSession<TcpLease> {
 
   override check(nowMs: number): void {
     super.check(nowMs)
-    const hasOthers = this.paths?.hasOtherInstances() === true
-    const isWatched = hasOthers && this.state !== 'DRAINING' && !this.link.isQuiet
-    if (isWatched && this.silentForMs >= acceptanceLimits.pingAfterMs) this.link.ping()
     // The catalog may drop the vanished instance before its streams have found another session.
-    this.hadOtherInstances ||= hasOthers
+    this.hadOtherInstances ||= this.paths?.hasOtherInstances() === true
     if (!this.isSilent || !this.hadOtherInstances) return
     for (const lease of this.leases) {
       if (!lease.stream.isUnsent) continue

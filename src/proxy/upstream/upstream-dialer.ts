@@ -5,7 +5,8 @@
 import type { DialFailure, Dialed } from '../../lib/dial/connect.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Logger } from '../../lib/log.ts'
-import { linkLimits } from '../link/link-monitor.ts'
+import { isIdleAfter } from '../link/health.ts'
+import { linkLimits } from '../link/timing.ts'
 import { DateWarning } from './date-warning.ts'
 import type { Socket } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -67,7 +68,7 @@ export interface DialerParts {
 
 interface DialerOwner {
   outlier: Outlier
-  isCold(): boolean
+  isQuiet(): boolean
   failed(endpoint: Endpoint, timedOut: boolean, detail: string): void
   /** Takes over a connection that lost a race. */
   surplus(late: { ok: true; stream: Socket; endpoint: Endpoint; target: TlsTarget }): void
@@ -241,7 +242,7 @@ export class UpstreamDialer {
     const alpn = this.#alpnFor(endpoint)
     const { connectTimeoutMs } = this.#plan.resource
     // After a quiet time, the local gateway may have to wait for a new reverse session. Further attempts do not wait again.
-    const mayWait = this.#plan.isReverse && this.#owner.isCold() && performance.now() - this.#dialedAtMs >= linkLimits.quietMs
+    const mayWait = this.#plan.isReverse && this.#owner.isQuiet() && isIdleAfter(performance.now() - this.#dialedAtMs)
     const dialled = await dialTls(endpoint, target, alpn, Math.max(connectTimeoutMs, mayWait ? linkLimits.redialWaitMs : 0))
     this.#dialedAtMs = performance.now()
     if (dialled.ok) {

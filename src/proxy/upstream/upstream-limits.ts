@@ -3,8 +3,7 @@ import { hostPort } from '../../lib/net/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Circuit } from '../../mesh/balance/circuit.ts'
 import { Outlier, type EjectionCause } from '../../mesh/balance/outlier.ts'
-import type { PooledConnection } from '../../mesh/balance/pooled-connection.ts'
-import type { UpstreamShare } from '../../mesh/balance/request-attempts.ts'
+import type { AttemptConnection, UpstreamShare } from '../../mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../mesh/balance/retry-budget.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { shown } from '../../mesh/names/service-name.ts'
@@ -115,7 +114,7 @@ export class UpstreamLimits implements UpstreamShare {
    * Records a server error for outlier detection. The instances of a peer are not endpoints here, so the gateway connection that leads to
    * an instance is ejected in its place.
    */
-  erred(endpoint: Endpoint, connection: PooledConnection | undefined): void {
+  erred(endpoint: Endpoint, connection: AttemptConnection | undefined): void {
     const { outlier, instances = 1 } = this.#plan
     const ejectsConnection = instances > 1 && connection?.erred(outlier, instances) === true
     if (this.outlier.erred(endpoint)) this.#ejected(endpoint, 'responses')

@@ -16,13 +16,13 @@ import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { TlsTarget } from './dial.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
-import { linkLimits } from '../link/link-monitor.ts'
+import { linkLimits } from '../link/timing.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { Probes } from './probes.ts'
 import { ConnectionPool, type Opened, type PoolDialer, type Verdict } from './connection-pool.ts'
 import { Http1Connection } from './http1-connection.ts'
 import { MuxConnection } from './mux-connection.ts'
-import { Channel } from '../http2/channel.ts'
+import { Channel } from './http2-channel.ts'
 import { upstreamChannelLimits, type Http2Limits } from '../http2/limits.ts'
 import { muxProtocol, tcpMuxProtocol, type ProxyIdentity } from '../identity/tls.ts'
 import { alpnOf, UpstreamDialer, type DialerParts } from './upstream-dialer.ts'
@@ -90,7 +90,7 @@ export class Upstream {
     this.#dialer = new UpstreamDialer(plan, identity, parts, {
       outlier,
       failed: (endpoint, timedOut, detail) => this.#failed(endpoint, timedOut, detail),
-      isCold: () => this.#pool.isCold,
+      isQuiet: () => this.#pool.isQuiet,
       surplus: late =>
         this.#beginPooled() ? this.#keep(this.#countPooled(late).stream, late.endpoint, late.target) : late.stream.destroy(),
     })
@@ -258,7 +258,7 @@ export class Upstream {
         // A session may have opened meanwhile.
         lease = take()
       }
-      if (lease?.connection.isUnconfirmed && !this.#isLocalTcp) {
+      if (lease?.connection.isQuiet && !this.#isLocalTcp) {
         const outcome = await acceptanceOf(lease.stream, confirmation.baseMs + confirmation.rtts * lease.connection.link.rttMs)
         return outcome === 'accepted' ? { lease } : { first }
       }

@@ -3,8 +3,13 @@ import t from 'tap'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
 import { defaultCircuitLimits, RetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import { Outlier } from '../../../src/mesh/balance/outlier.ts'
-import type { PooledConnection } from '../../../src/mesh/balance/pooled-connection.ts'
-import { attemptLimits, RequestAttempts, type AttemptEnd, type UpstreamShare } from '../../../src/mesh/balance/request-attempts.ts'
+import {
+  attemptLimits,
+  RequestAttempts,
+  type AttemptEnd,
+  type UpstreamShare,
+  type AttemptConnection,
+} from '../../../src/mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../../src/mesh/balance/retry-budget.ts'
 import { RoundRobin } from '../../../src/mesh/balance/round-robin.ts'
 
@@ -114,11 +119,11 @@ t.test('one attempt waits no longer than the whole request may', async t => {
 })
 
 t.test('a retry does not count if its multiplexed connection was lost together with the first', async t => {
-  const isRetriedAgain = (second: Partial<PooledConnection>) => {
+  const isRetriedAgain = (second: Partial<AttemptConnection>) => {
     const attempts = begun(upstream().share)
-    const breakOn = (connection: Partial<PooledConnection>) => {
+    const breakOn = (connection: Partial<AttemptConnection>) => {
       const lost = { isMultiplexed: true, state: 'CLOSED', openedAtMs: 0, nowMs: () => 100, ...connection }
-      attempts.connected(endpoint, attempts.attemptId, lost as PooledConnection)
+      attempts.connected(endpoint, attempts.attemptId, lost as AttemptConnection)
       return attempts.retryAfter('broken', true, true)
     }
     return breakOn({}) && breakOn(second)

@@ -3,7 +3,7 @@ import { EventEmitter, once } from 'node:events'
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
 import t from 'tap'
 import { RequestAttempts } from '../../../src/mesh/balance/request-attempts.ts'
-import { Channel } from '../../../src/proxy/http2/channel.ts'
+import { Channel } from '../../../src/proxy/upstream/http2-channel.ts'
 import { defaultHttp2Limits, upstreamChannelLimits, type ChannelLimits } from '../../../src/proxy/http2/limits.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
@@ -12,7 +12,7 @@ import type { PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { errorCode } from '../../../src/proxy/http2/wire/frames.ts'
 import type { Http2Stream, StreamOwner } from '../../../src/proxy/http2/wire/stream.ts'
 import { endpointAt, until } from '../../support/scenes/proxy-scene.ts'
-import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { linkLimits } from '../../../src/proxy/link/timing.ts'
 import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/network/relay.ts'
 import { startApp } from './scene.ts'
@@ -242,7 +242,7 @@ t.test('a server that is gone without a word is found out', async t => {
   await new Promise<void>(resolve => mute.listen(0, '127.0.0.1', resolve))
   const { port } = mute.address() as AddressInfo
   setLimits(t, linkLimits, { stalledAfterMs: 30, outageToleranceMs: 30 })
-  const { pool, state } = open([port], { checkMs: 30, pingAfterMs: 30 })
+  const { pool, state } = open([port], { checkMs: 30 })
   t.teardown(() => {
     pool.close()
     mute.close()
@@ -258,7 +258,7 @@ t.test('a server that goes silent is doubted before it is given up, and one that
   const app = await startApp(() => {})
   t.teardown(() => app.close())
   const way = await startRelay(t, app.port)
-  const { pool, state } = open([way.port], { wanted: 1, checkMs: 100, pingAfterMs: 50 })
+  const { pool, state } = open([way.port], { wanted: 1, checkMs: 100 })
   setLimits(t, linkLimits, { outageToleranceMs: 100 })
   t.teardown(() => pool.close())
   const request = new Request(await take(pool))

@@ -7,7 +7,7 @@ import { connect, createServer, type AddressInfo, type Server, type Socket } fro
 import { fileURLToPath } from 'node:url'
 import t from 'tap'
 import { RequestAttempts } from '../../../src/mesh/balance/request-attempts.ts'
-import { Channel } from '../../../src/proxy/http2/channel.ts'
+import { Channel } from '../../../src/proxy/upstream/http2-channel.ts'
 import { serveHttp2 } from '../../../src/proxy/http2/connection.ts'
 import { defaultHttp2Limits, upstreamChannelLimits } from '../../../src/proxy/http2/limits.ts'
 import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'

@@ -5,6 +5,7 @@ import { defaultWireLimits } from '../../../src/proxy/http2/wire/limits.ts'
 import { Http2Session } from '../../../src/proxy/http2/wire/session.ts'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import type { LinkMonitor } from '../../../src/proxy/link/link-monitor.ts'
+import { linkProfiles } from '../../../src/proxy/link/timing.ts'
 import { MuxSession } from '../../../src/proxy/mux/session.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 
@@ -59,7 +60,8 @@ function muxSessions(near: End, far: End, timers: TimerWheel): Sessions {
   const server = new MuxSession(far, {
     role: 'server',
     timers,
-    limits: { maxStreams: 1000, pingAfterMs: 200 },
+    limits: { maxStreams: 1000 },
+    use: () => ({ isAwaited: true }),
     onStream: stream => {
       const pump = () => {
         while (downloads.get(stream.id)!.isSending && stream.write(chunk));
@@ -96,7 +98,9 @@ function http2Sessions(near: End, far: End, timers: TimerWheel): Sessions {
   const client = new Http2Session(near, 'client', limits, { closed() {} }, timers.clock)
   for (const session of [client, server]) {
     session.measureLink()
-    timers.add({ check: nowMs => session.link.check(nowMs, 200, true) })
+    session.link.profile = linkProfiles.sidecar
+    const use = { hasStreams: true, hasInFlight: true, isAwaited: true, isIdle: false, measuresRtt: true }
+    timers.add({ check: nowMs => session.link.check(nowMs, use) })
   }
   return {
     sender: server.link,

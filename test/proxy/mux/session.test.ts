@@ -1,11 +1,12 @@
 /** A session: opening and leaving, pings, a silent peer, its end; and what a hostile peer may say until it is put out. */
 import t from 'tap'
 import { initialWindow } from '../../../src/proxy/mux/frames.ts'
+import { linkProfiles } from '../../../src/proxy/link/timing.ts'
 import { defaultMuxLimits } from '../../../src/proxy/mux/limits.ts'
 import { settle } from '../../support/fake-clock.ts'
 import { ack, data, encode, fin, goAwayFrame, hand, listen, ping, rst, syn, window, type Hand } from './wire.ts'
 
-const { maxStreams, maxIdleFramesPerSecond, pingAfterMs, unusedMs, farewellMs } = defaultMuxLimits
+const { maxStreams, maxIdleFramesPerSecond, unusedMs, farewellMs } = defaultMuxLimits
 
 t.test('a ping is answered with its value, whatever is under way', async t => {
   for (const role of ['client', 'server'] as const) {
@@ -33,7 +34,7 @@ t.test('a slow session still counts as slow while it is measured again', async t
 t.test('a silent peer is asked, and given up only after TCP would have recovered from an outage of 30 s', async t => {
   const client = hand('client')
   const events = listen(client.session.open()!)
-  await client.clock.advance(pingAfterMs + 1000)
+  await client.clock.advance(linkProfiles.sidecar.openPingMs + 1000)
   t.strictSame(await client.said(), ['ping syn 0 0'])
   await client.clock.advance(61_000)
   t.equal(client.session.fault, '', 'the session outlasts twice the outage tolerance')
@@ -46,7 +47,7 @@ t.test('a silent peer is asked, and given up only after TCP would have recovered
 })
 
 t.test('a server without streams outlasts an outage too, unless it can replace the session', async t => {
-  const [waiting, abandoned, replaceable] = [hand('server'), hand('server'), hand('server', { isReplaceable: true })]
+  const [waiting, abandoned, replaceable] = [hand('server'), hand('server'), hand('server', { profile: linkProfiles.reverseDialler })]
   for (const { session, clock } of [waiting, abandoned, replaceable]) {
     session.link.ping()
     await clock.advance(60_000)

@@ -6,7 +6,7 @@ import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { Self, UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { internalSni } from '../../../src/mesh/names/sni.ts'
-import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { linkLimits } from '../../../src/proxy/link/timing.ts'
 import {
   converse,
   dbId,

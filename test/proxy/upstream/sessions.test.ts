@@ -33,7 +33,7 @@ import {
   westResources,
   type Scene,
 } from '../../support/scenes/proxy-scene.ts'
-import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { linkLimits } from '../../../src/proxy/link/timing.ts'
 import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/network/relay.ts'
 import { within } from '../../support/until.ts'

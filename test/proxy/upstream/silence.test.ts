@@ -20,7 +20,7 @@ import { ownNow } from '../../support/own-time.ts'
 import { startRelay, type Relay } from '../../support/network/relay.ts'
 import { SiblingConnections } from '../../../src/proxy/upstream/sibling-connections.ts'
 import { UpstreamDialer } from '../../../src/proxy/upstream/upstream-dialer.ts'
-import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { linkLimits } from '../../../src/proxy/link/timing.ts'
 import { setLimits } from '../../support/limits.ts'
 import { checkSpeed } from '../../support/speed.ts'
 

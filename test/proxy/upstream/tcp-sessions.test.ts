@@ -18,7 +18,7 @@ import {
   until,
   upstreamOf,
 } from '../../support/scenes/proxy-scene.ts'
-import { linkLimits } from '../../../src/proxy/link/link-monitor.ts'
+import { linkLimits } from '../../../src/proxy/link/timing.ts'
 import { acceptanceLimits } from '../../../src/proxy/upstream/tcp-session.ts'
 import { setLimits } from '../../support/limits.ts'
 import { startRelay } from '../../support/network/relay.ts'

@@ -6,12 +6,12 @@
 import type { TLSSocket } from 'node:tls'
 import { isClearlyLonger } from '../../../mesh/balance/distances.ts'
 import type { TimerWheel } from '../../io/timer-wheel.ts'
-import { linkLimits } from '../../link/link-monitor.ts'
+import { linkLimits, linkProfiles } from '../../link/timing.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'
 import { acceptanceOf } from '../../upstream/tcp-session.ts'
 import type { SessionName } from './handshake.ts'
-import { acceptedSession, reverseLimits } from './limits.ts'
+import { reverseLimits, sessionLimits } from './limits.ts'
 
 interface Accepted extends SessionName {
   session: MuxSession
@@ -62,13 +62,15 @@ export class AcceptedSessions {
     if (this.#sessions.size >= reverseLimits.sessionsPerPeer) return undefined
     const session = new MuxSession(socket, {
       role: 'client',
-      limits: acceptedSession,
+      limits: sessionLimits,
+      profile: linkProfiles.reverseAcceptor,
       timers: this.#timers,
       outageToleranceMs: this.#outageToleranceMs,
-      isQuiet: () => accepted.isQuiet,
+      use: () => ({
+        isIdle: accepted.isQuiet,
+        isAwaited: this.#sessions.size > 1 && [...this.#sessions].some(each => each.gateway === name.gateway && each.session.link.isSilent),
+      }),
       onQuiet: isQuiet => (accepted.isQuiet = isQuiet),
-      isAwaited: () =>
-        this.#sessions.size > 1 && [...this.#sessions].some(each => each.gateway === name.gateway && each.session.link.isSilent),
       onGoAway: () => (this.#plannedMs = performance.now()),
       onClose: () => {
         this.#sessions.delete(accepted)
@@ -86,7 +88,7 @@ export class AcceptedSessions {
     return session
   }
 
-  /** Opens a stream, and sends the ClientHello of a connection. That is no call data, so it is repeated if its session falls silent. */
+  /** Opens a stream, and sends the ClientHello of a connection. That is no call data, so it is repeated if its session stalls. */
   async open(service: string, hello: Buffer): Promise<MuxStream | NoStream> {
     const deadlineMs = performance.now() + linkLimits.redialWaitMs
     if (this.usable === 0 && performance.now() - this.#plannedMs < reverseLimits.plannedMs) await this.#nextSession(reverseLimits.awaitMs)
@@ -105,11 +107,11 @@ export class AcceptedSessions {
     return 'no-session'
   }
 
-  /** Waits for the peer to accept a stream. Closes the stream if its session falls silent while another one could carry it. */
+  /** Waits for the peer to accept a stream. Closes the stream if its session stalls while another one could carry it. */
   async #isAccepted(stream: MuxStream, deadlineMs: number): Promise<boolean> {
     const { link } = stream.session
     if (link.silentForMs > reverseLimits.tickMs) link.ping()
-    const watch = { check: () => void (link.overdueMs >= reverseLimits.silentMs && this.usable > 0 && stream.destroy()) }
+    const watch = { check: () => void (link.isStalled && this.usable > 0 && stream.destroy()) }
     this.#timers.add(watch)
     const outcome = await acceptanceOf(stream.pause(), deadlineMs - performance.now())
     this.#timers.delete(watch)
@@ -162,7 +164,7 @@ export class AcceptedSessions {
   }
 
   #usable(): Accepted[] {
-    return [...this.#sessions].filter(({ session }) => !session.leaving && session.link.overdueMs < reverseLimits.silentMs)
+    return [...this.#sessions].filter(({ session }) => !session.leaving && !session.link.isStalled)
   }
 
   #nextSession(timeoutMs: number): Promise<void> {

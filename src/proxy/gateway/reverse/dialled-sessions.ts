@@ -7,13 +7,14 @@ import { randomBytes } from 'node:crypto'
 import type { TLSSocket } from 'node:tls'
 import type { DialFailure } from '../../../lib/dial/connect.ts'
 import { hostPort } from '../../../lib/net/address.ts'
-import { linkLimits } from '../../link/link-monitor.ts'
+import { linkProfiles } from '../../link/timing.ts'
 import type { FailureLog } from '../../telemetry/failure-log.ts'
 import type { TimerWheel, Watched } from '../../io/timer-wheel.ts'
 import { MuxSession } from '../../mux/session.ts'
 import type { MuxStream } from '../../mux/stream.ts'
+import { nextDemand, redialAfterMs, sessionsWanted, type Demand } from './demand.ts'
 import { dialGateway, gatewayOf, renewDialled, sessionProtocol, type PeerTls } from './handshake.ts'
-import { dialledSession, reverseLimits } from './limits.ts'
+import { reverseLimits, sessionLimits } from './limits.ts'
 import { StreamActivity } from './stream-activity.ts'
 
 export interface DialledOptions {
@@ -54,13 +55,9 @@ export class DialledSessions implements Watched {
   #gateways = 0
   readonly #activity = new StreamActivity()
   readonly #startedMs = performance.now()
-  /** Spreads the dials of the many clusters that lose a common peer at once. */
   readonly #jitter = 0.8 + Math.random() * 0.4
-  /** Earlier releases of the peer do not wait for a session, so their links are never quiet. */
-  #mayBeQuiet = false
-  #isQuiet = false
-  /** True from the start of a quiet time until the link carries a second connection or bulk data. */
-  #isOneEnough = false
+  #peerWaits = false
+  #demand: Demand = 'full'
   /** When the remaining sessions get a GOAWAY; set by `retire`. */
   #retireAtMs = Infinity
   #dialling = 0
@@ -116,59 +113,53 @@ export class DialledSessions implements Watched {
     }
     if (isRetired && this.#sessions.size === 0) return this.close()
     if (this.#wanted === 0) return
-    this.#setQuiet(this.#activity.check(nowMs) && this.#mayBeQuiet && nowMs - this.#startedMs >= linkLimits.quietMs)
-    this.#followDemand()
+    this.#followDemand(nowMs)
     const good = this.#good()
-    if (this.#isOneEnough) good.sort((a, b) => b.session.size - a.session.size)
-    for (const { session } of good.slice(this.#wanted)) if (!this.#isOneEnough || session.size === 0) session.goAway()
+    const isFull = this.#demand === 'full'
+    if (!isFull) good.sort((a, b) => b.session.size - a.session.size)
+    for (const { session } of good.slice(this.#wanted)) if (isFull || session.size === 0) session.goAway()
     if (good.length >= this.#wanted) {
       for (const each of this.#sessions) if (!good.includes(each)) each.session.goAway()
       if (good.some(({ openedMs }) => nowMs - openedMs > refusedWithinMs)) this.#troubleSinceMs = undefined
       return
     }
-    // Only a link with calls dials beside a pending attempt. A thousand idle ones would overload a peer that has just started.
-    if (this.#dialling > 0 && !this.#isEager(nowMs)) return
-    if (nowMs - this.#dialledMs >= this.#redialMs(nowMs)) this.#dial(this.#lost[0] ?? 0)
+    const afterMs = redialAfterMs({
+      demand: this.#demand,
+      sinceCallMs: nowMs - this.#activity.activeAtMs,
+      troubleMs: nowMs - (this.#troubleSinceMs ?? nowMs),
+      isRefused: this.#isRefused,
+      isDialling: this.#dialling > 0,
+      jitter: this.#jitter,
+    })
+    if (nowMs - this.#dialledMs >= afterMs) this.#dial(this.#lost[0] ?? 0)
   }
 
-  /** Behind a load balancer, it takes several sessions to reach every gateway. */
   get #wanted(): number {
-    return this.#isOneEnough && this.#gateways === 1 ? 1 : this.#gateways * reverseLimits.sessionsPerGateway
+    return sessionsWanted(this.#demand, this.#gateways)
   }
 
-  #setQuiet(isQuiet: boolean): void {
-    if (isQuiet === this.#isQuiet) return
-    this.#isQuiet = isQuiet
-    this.#isOneEnough ||= isQuiet
-    for (const { session } of this.#sessions) {
-      session.announceQuiet(isQuiet)
-      session.link.ping()
+  #followDemand(nowMs: number): void {
+    const before = this.#demand
+    this.#demand = nextDemand(before, {
+      peerWaits: this.#peerWaits,
+      ageMs: nowMs - this.#startedMs,
+      hasCalls: !this.#activity.check(nowMs),
+      streams: this.#activity.streams,
+      hasBulkData: [...this.#sessions].some(({ session }) => session.link.isBusy),
+    })
+    if (this.#demand === before) return
+    if (this.#demand === 'quiet' || before === 'quiet') {
+      for (const { session } of this.#sessions) {
+        session.announceQuiet(this.#demand === 'quiet')
+        session.link.ping()
+      }
     }
     this.#fill()
-  }
-
-  /** A vendor that calls each of its customers once would otherwise get four sessions from all of them. */
-  #followDemand(): void {
-    if (this.#isQuiet || !this.#isOneEnough) return
-    this.#isOneEnough = this.#activity.streams <= 1 && ![...this.#sessions].some(({ session }) => session.link.isBusy)
-    if (!this.#isOneEnough) this.#fill()
-  }
-
-  #isEager(nowMs: number): boolean {
-    const sinceMs = Math.max(this.#activity.activeAtMs, this.#isQuiet ? -Infinity : (this.#troubleSinceMs ?? nowMs))
-    return nowMs - sinceMs < reverseLimits.eagerMs
   }
 
   /** The usable sessions that are not yet due for renewal, oldest first. */
   #good(): Dialled[] {
     return [...this.#sessions].filter(({ session, renewAtMs }) => isUsable(session) && (session.proofs.isAgreed || Date.now() < renewAtMs))
-  }
-
-  #redialMs(nowMs: number): number {
-    const { redialMs, slowRedialMs, idleRedialMs } = reverseLimits
-    const troubleMs = nowMs - (this.#troubleSinceMs ?? nowMs)
-    if (!this.#isRefused && this.#isEager(nowMs)) return redialMs
-    return Math.min(Math.max(redialMs, troubleMs / 4), this.#isRefused ? slowRedialMs : idleRedialMs * this.#jitter)
   }
 
   /** Dials all missing sessions at once. */
@@ -199,20 +190,20 @@ export class DialledSessions implements Watched {
     this.#options.onSocket?.(socket)
     const session = new MuxSession(socket, {
       role: 'server',
-      isReplaceable: true,
-      limits: dialledSession,
+      limits: sessionLimits,
+      profile: linkProfiles.reverseDialler,
       timers,
       onStream: stream => {
         this.#activity.add(stream, performance.now())
         onStream(stream)
       },
-      isQuiet: () => this.#isQuiet,
-      onQuiet: () => (this.#mayBeQuiet = true),
+      use: () => ({ isIdle: this.#demand === 'quiet' }),
+      onQuiet: () => (this.#peerWaits = true),
       outageToleranceMs,
       onGoAway: () => this.#fill(),
       onClose: () => this.#closed(dialled),
     })
-    if (this.#isQuiet) session.announceQuiet(true)
+    if (this.#demand === 'quiet') session.announceQuiet(true)
     session.link.ping()
     // Replace the session after 80 % of the time until a certificate of its handshake expires. It is replaced this late because each side
     // may renew its certificate only at 90 % of the certificate's lifetime.
@@ -257,5 +248,5 @@ export class DialledSessions implements Watched {
 }
 
 function isUsable(session: MuxSession): boolean {
-  return !session.leaving && session.link.overdueMs < reverseLimits.silentMs
+  return !session.leaving && !session.link.isStalled
 }

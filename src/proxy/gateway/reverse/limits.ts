@@ -1,4 +1,4 @@
-/** All limits and times of reverse sessions. */
+/** The limits and times of reverse sessions. Their pings are in link/timing.ts. */
 import type { MuxLimits } from '../../mux/limits.ts'
 
 export const reverseLimits = {
@@ -12,8 +12,6 @@ export const reverseLimits = {
   /** Maximum number of streams on all sessions of one peer at a gateway: in total, and for one service. */
   streamsPerPeer: 4096,
   streamsPerService: 2048,
-  /** A burst of data on a stream ends after this much silence. Sidecars that are not quiet ping more often. */
-  burstGapMs: 15_000,
   /** Timeout for connecting, including the TLS handshake. */
   connectMs: 5000,
   /** A handshake that has waited this long is dropped. A gateway that serves diallers who are about to give up never catches up. */
@@ -26,8 +24,6 @@ export const reverseLimits = {
   eagerMs: 55_000,
   idleRedialMs: 5000,
   slowRedialMs: 10_000,
-  /** A session whose ping is overdue for this time gets no new connections, and another one is dialled. */
-  silentMs: 1250,
   /**
    * A session whose frames queue for longer than this gets new connections only if all others are slower, because the TLS handshake of a
    * new connection would incur that delay several times.
@@ -56,11 +52,4 @@ export const reverseLimits = {
   tickMs: 250,
 }
 
-const shared = { maxStreams: 2048, unusedMs: Infinity } as const
-
-/**
- * The dialling side pings often, because only it can detect that its public address has changed: a packet that it sends is answered with a
- * reset. Its pings on an idle session also keep the NAT mapping alive.
- */
-export const dialledSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 5000, quietPingAfterMs: 14_000 }
-export const acceptedSession: Partial<MuxLimits> = { ...shared, pingAfterMs: 250, unusedPingAfterMs: 7500, quietPingAfterMs: 20_000 }
+export const sessionLimits: Partial<MuxLimits> = { maxStreams: 2048, unusedMs: Infinity }

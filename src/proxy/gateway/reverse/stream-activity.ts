@@ -1,11 +1,11 @@
 /**
  * Finds out whether the streams of reverse sessions carry calls, although their bytes are encrypted. A quiet connection between sidecars
- * receives single pings at long intervals (link/link-monitor.ts), and confirms its path before the next call. Any other stream counts as
+ * receives single pings at long intervals (link/timing.ts), and confirms its path before the next call. Any other stream counts as
  * active, even if it is silent, because its client may send a call at any time.
  */
 import { ChurnMap } from '../../../lib/collections/churn.ts'
+import { linkLimits } from '../../link/timing.ts'
 import type { MuxStream } from '../../mux/stream.ts'
-import { reverseLimits } from './limits.ts'
 
 /** A TLS record with one ping or its answer. */
 const maxPingBytes = 50
@@ -27,7 +27,7 @@ export class StreamActivity {
 
   /** Call this periodically. Returns true if no stream has been active lately. */
   check(nowMs: number): boolean {
-    const { burstGapMs } = reverseLimits
+    const { burstGapMs } = linkLimits
     for (const [{ bytesRead }, seen] of this.#streams) {
       if (bytesRead > seen.bytesRead) {
         seen.burstBytes = bytesRead - seen.bytesRead + (nowMs - seen.readAtMs < burstGapMs ? seen.burstBytes : 0)

@@ -12,6 +12,7 @@ import { ProofChannel } from '../../io/proof-channel.ts'
 import { readUint32 } from '../../io/uint32.ts'
 import { chargeSession, type BufferAccount } from '../../io/buffer-budget.ts'
 import { LinkMonitor } from '../../link/link-monitor.ts'
+import { linkProfiles } from '../../link/timing.ts'
 import { WindowTuner } from '../../link/window-tuner.ts'
 import { FrameReader, type FrameSink } from './frame-reader.ts'
 import { FrameWriter } from './frame-writer.ts'
@@ -107,7 +108,7 @@ export class Http2Session implements FrameSink {
       acknowledge: () => this.link.rttMs > 0 && this.receiving.reopen(1),
       measured: () => this.tuner.measured(),
     }
-    this.link = new LinkMonitor(transport, clock)
+    this.link = new LinkMonitor(transport, clock, linkProfiles[role === 'client' ? 'sidecar' : 'http2Server'])
     this.account = chargeSession(socket, this)
     this.tuner = new WindowTuner(this.link, (id, increment) => this.sendWindowUpdate(id, increment), this.account)
     this.receiving = new ReceiveWindow(limits, this.tuner, this.account)

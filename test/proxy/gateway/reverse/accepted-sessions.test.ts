@@ -6,7 +6,7 @@ import t, { type Test } from 'tap'
 import { AcceptedSessions } from '../../../../src/proxy/gateway/reverse/accepted-sessions.ts'
 import { reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
 import { TimerWheel } from '../../../../src/proxy/io/timer-wheel.ts'
-import { linkLimits } from '../../../../src/proxy/link/link-monitor.ts'
+import { linkLimits, linkProfiles } from '../../../../src/proxy/link/timing.ts'
 import { MuxSession } from '../../../../src/proxy/mux/session.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 
@@ -40,7 +40,7 @@ t.test('a connection waits for a session that has only just fallen silent', asyn
   const setOverdue = (value: number) => Object.defineProperty(link, 'overdueMs', { value, configurable: true })
   setOverdue(reverseLimits.connectMs)
   t.equal(await accepted.open('db', Buffer.from('hello')), 'no-session', 'after a long silence, it is refused')
-  setOverdue(reverseLimits.silentMs)
+  setOverdue(linkProfiles.reverseAcceptor.stalledAfterMs)
   const opening = accepted.open('db', Buffer.from('hello'))
   setOverdue(-1)
   const stream = await opening
@@ -54,7 +54,7 @@ t.test('a connection moves from a session that falls silent before it answers', 
   const other = await add(2)
   const opening = accepted.open('db', Buffer.from('hello'))
   t.equal(lost.size, 1, 'it is sent on the first session')
-  Object.defineProperty(lost.link, 'overdueMs', { value: reverseLimits.silentMs })
+  Object.defineProperty(lost.link, 'overdueMs', { value: linkProfiles.reverseAcceptor.stalledAfterMs })
   void clock.advance(500)
   await opening
   t.strictSame([lost.size, other.size], [0, 1], 'and then on the other one')
@@ -73,6 +73,11 @@ t.test('a service stays on the session of its transfer only until the link is fu
   sessions[0].link.read(linkLimits.busyBytes)
   t.same(await open('db'), [2, 1, 0])
   sessions[1].link.ping()
-  sessions[1].link.check(clock.monotonicMs() + 2 * linkLimits.congestedMs, Infinity, false)
+  sessions[1].link.check(clock.monotonicMs() + 2 * linkLimits.congestedMs, {
+    hasStreams: true,
+    hasInFlight: true,
+    isIdle: false,
+    measuresRtt: false,
+  })
   t.same(await open('db'), [2, 1, 1])
 })

@@ -6,8 +6,8 @@ import t, { type Test } from 'tap'
 import { externalSni, peeringServerName } from '../../../../src/mesh/names/sni.ts'
 import { meshGatewayId, serviceId } from '../../../../src/mesh/names/spiffe.ts'
 import { reverseServerName, sessionProtocol } from '../../../../src/proxy/gateway/reverse/handshake.ts'
-import { dialledSession, reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
-import { linkLimits } from '../../../../src/proxy/link/link-monitor.ts'
+import { reverseLimits, sessionLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
+import { linkLimits, linkProfiles } from '../../../../src/proxy/link/timing.ts'
 import { asDuplex } from '../../../../src/proxy/mux/as-duplex.ts'
 import { flag, frame, headerBytes, writeHeader } from '../../../../src/proxy/mux/frames.ts'
 import { MuxSession } from '../../../../src/proxy/mux/session.ts'
@@ -122,7 +122,7 @@ t.test('a peer that opens 100,000 streams loses its session, and leaves nothing 
   for (const socket of flooding) socket.resume().write(opening(100_000))
   await until(() => flooding.every(socket => socket.destroyed))
   const taken = (await accepted()) - before
-  t.ok(taken > 0 && taken <= flooding.length * dialledSession.maxStreams!, `${taken} of 400,000 were taken`)
+  t.ok(taken > 0 && taken <= flooding.length * sessionLimits.maxStreams!, `${taken} of 400,000 were taken`)
   await until(async () => (await metricOf(scene.gateway, 'isthmus_proxy_connections_open')) === 0)
   scene.dial()
   t.equal((await call(scene.web.port('api?peer=west')!, '/')).status, 200)
@@ -153,7 +153,7 @@ t.test('a peer that never reads stops the app that sends to it, and its session 
   const scene = await startReverse(t)
   const { sockets } = await asEast(t, scene)
   await until(() => sockets.length === 4)
-  const session = new MuxSession(sockets[0]!, { role: 'client', limits: { pingAfterMs: Infinity } })
+  const session = new MuxSession(sockets[0]!, { role: 'client', profile: { ...linkProfiles.sidecar, openPingMs: Infinity } })
   await reach(scene, session, dbSni)
   await until(() => scene.dbApp.sockets.size === 1)
   const [app] = scene.dbApp.sockets

@@ -3,9 +3,10 @@ import { once } from 'node:events'
 import { connect } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
 import t, { type Test } from 'tap'
-import { dialledSession, reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
-import { LinkMonitor, linkLimits } from '../../../../src/proxy/link/link-monitor.ts'
-import { poolLimits, gatewayPoolLimits } from '../../../../src/proxy/upstream/pool-limits.ts'
+import { reverseLimits } from '../../../../src/proxy/gateway/reverse/limits.ts'
+import { LinkMonitor } from '../../../../src/proxy/link/link-monitor.ts'
+import { linkLimits, linkProfiles } from '../../../../src/proxy/link/timing.ts'
+import { poolLimits } from '../../../../src/proxy/upstream/pool-limits.ts'
 import { gatewayMove } from '../../../../src/proxy/upstream/upstream-dialer.ts'
 import { freePorts } from '../../../support/free-ports.ts'
 import { startRelay } from '../../../support/network/relay.ts'
@@ -13,12 +14,11 @@ import { call, converse, endpointAt, hasEndpoint, startScene, until } from '../.
 import { startReverse } from './scene.ts'
 
 t.setTimeout(240_000)
-Object.assign(linkLimits, { quietMs: 1000, quietPingMs: 5000 })
-Object.assign(reverseLimits, { burstGapMs: 1000 })
+Object.assign(linkLimits, { quietMs: 1000, burstGapMs: 1000 })
 Object.assign(poolLimits, { idleMultiplexedMs: 1000 })
-Object.assign(gatewayPoolLimits, { idlePingMs: 1000 })
+Object.assign(linkProfiles.sidecarToGateway, { unusedPingMs: 1000, quietPingMs: 5000 })
 // The dialling side notices the loss only after the caller's connect timeout of 5 s.
-Object.assign(dialledSession, { quietPingAfterMs: 6000 })
+Object.assign(linkProfiles.reverseDialler, { quietPingMs: 6000 })
 
 type Web = Awaited<ReturnType<typeof startScene>>['web']
 const post = async (web: Web) => (await call(web.port('api?peer=west')!, '/', { method: 'POST', body: 'x' })).status
@@ -79,7 +79,7 @@ t.test('a quiet connection gets no call before it has answered', async t => {
   const check = Reflect.get(LinkMonitor.prototype, 'check')
   t.capture(LinkMonitor.prototype, 'check', function (this: LinkMonitor, ...args: Parameters<typeof check>) {
     links.add(this)
-    check.apply(this, args)
+    return check.apply(this, args)
   })
   await until(async () => {
     links.clear()

@@ -178,7 +178,10 @@ export class SimulatedLink {
 
   /** Opens a connection of the app to its sidecar, such as one of a database pool. */
   connect(service: Service): Promise<Socket> {
-    return this.world.on(this.#hosts.client, () => this.network.connect(services[service].upstreamPort).on('error', () => {}) as unknown as Socket)
+    return this.world.on(
+      this.#hosts.client,
+      () => this.network.connect(services[service].upstreamPort).on('error', () => {}) as unknown as Socket,
+    )
   }
 
   /** Begins a call to `api` on a new connection, or an exchange on a `pooled` TCP connection. Its body has at least `bytes` bytes. */

@@ -4,104 +4,38 @@
  * a time; a multiplexed session and HTTP/2 carry many. Invariant: `end` is called exactly once for every request that `begin` counts,
  * whatever happens to the connection.
  */
-import type { Endpoint } from '../snapshot/snapshot.ts'
-import type { OutlierLimits } from '../routing/balance-settings.ts'
-
-export type ConnectionState = 'READY' | 'BUSY' | 'DRAINING' | 'CLOSED'
-
-/** The health of a multiplexed connection, as measured by pings. */
-export interface LinkState {
-  /** `rttMs` is the round-trip time, or 0 while it is unknown. `lagMs` also includes the time spent in the connection's queue. */
-  readonly rttMs: number
-  readonly lagMs: number
-  /** Bytes transferred in both directions. */
-  readonly transferred: number
-  /** How long the connection has made no progress. */
-  readonly silentForMs: number
-  /** A ping is overdue: new requests prefer other connections. */
-  readonly isSilent: boolean
-  /** A ping has been overdue for seconds: the connection is replaced, and stays open only for its in-flight requests. */
-  readonly isStalled: boolean
-  /** The connection has been quiet, and gets no request until it has answered. `wake` asks it, and `onConfirmed` reports the answer. */
-  readonly isUnconfirmed: boolean
-  onConfirmed: (() => void) | undefined
-  wake(): void
-}
-
-/** The connections to one address. Each connection reports changes of its state here. */
-export interface ConnectionGroup {
-  /** Requests in progress on all connections to the address. */
-  requests: number
-  /** The per-connection limit of concurrent requests, as the server last announced it. */
-  readonly serverRequests: number
-  /** How long a connection had been idle when the server last closed one; Infinity if the server has closed none lately. */
-  readonly serverIdleMs: number
-  /** True if one of the connections is silent (a ping is overdue) or congested. The other connections are then pinged, too. */
-  readonly isSuspect: boolean
-  /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */
-  readonly rttMs: number
-  nowMs(): number
-  /** True if enough connections remain when one more is ejected. `instances` is the number of instances behind the gateway. */
-  mayEject(instances: number): boolean
-  /** The server has announced its limit of concurrent requests for one connection. */
-  allowed(maxRequests: number): void
-  /** The server has closed a connection that was idle for this time. */
-  closedIdle(idleMs: number): void
-  /** A response has arrived, so the address is not silent, whatever the last check has found. */
-  heard(): void
-  busy(connection: PooledConnection): void
-  /** The connection was busy, and accepts requests again. */
-  ready(connection: PooledConnection): void
-  /** The connection was already ready, and has room for another request. */
-  available(connection: PooledConnection): void
-  /** The connection accepts no more requests. `byServer` is true if the server has closed it or is about to. */
-  draining(connection: PooledConnection, byServer: boolean): void
-  /** True if the pool keeps this connection open although it is idle. */
-  keepsWarm(connection: PooledConnection): boolean
-  /** A request has ended. `bytes` is the amount that the connection has transferred since the previous request ended. */
-  completed(connection: PooledConnection, bytes: number): void
-  /** A TCP connection has ended on a session with a short round-trip time. */
-  churned(): void
-  /** The server has stopped answering. Called before any request on the connection is retried. */
-  stalled(connection: PooledConnection): void
-  closed(connection: PooledConnection): void
-}
+import type { AttemptConnection } from '../../mesh/balance/request-attempts.ts'
+import type { OutlierLimits } from '../../mesh/routing/balance-settings.ts'
+import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
+import type { LinkMonitor } from '../link/link-monitor.ts'
+import type { AddressConnections } from './address-connections.ts'
+import type { PoolLimits } from './pool-limits.ts'
 
 /** Set by the pool that opened the connection. */
 export interface ConnectionFacts {
-  group: ConnectionGroup
+  /** The connections to the same address. Each connection reports changes of its state there. */
+  group: AddressConnections<unknown>
   endpoint: Endpoint
   /** Identifies the leaf certificate, the CA roots and the server name that the connection was opened with. */
   key: string
   openedAtMs: number
   /** Time from which the connection accepts no more requests. */
   expiresAtMs: number
-  limits: ConnectionLimits
+  limits: PoolLimits
   outageToleranceMs?: (() => number | undefined) | undefined
-}
-
-export interface ConnectionLimits {
-  /** Idle timeout of a connection that carries one request at a time, and of a stream of a multiplexed connection. */
-  idleMs: number
-  /** Idle timeout of a multiplexed connection. */
-  idleMultiplexedMs: number
-  /** Interval between pings on an idle multiplexed connection. */
-  idlePingMs: number
-  /** How long a connection is avoided after it reported an unreachable app. Other connections to the address may lead to other instances. */
-  avoidMs: number
 }
 
 /** A connection's replacement is opened when this fraction of its lifetime is left. */
 const expiringShare = 0.05
 
-export abstract class PooledConnection<Lease = unknown> {
+export abstract class PooledConnection<Lease = unknown> implements AttemptConnection {
   readonly endpoint: Endpoint
   readonly openedAtMs: number
   /** True if the connection carries several requests at a time. */
   abstract readonly isMultiplexed: boolean
   /** Only multiplexed connections are pinged. */
-  readonly link: LinkState | undefined = undefined
-  state: ConnectionState = 'READY'
+  readonly link: LinkMonitor | undefined = undefined
+  state: AttemptConnection['state'] = 'READY'
   requests = 0
   /** Sequence number of the connection's last request among all requests of the pool. */
   lastUse = 0
@@ -170,8 +104,8 @@ export abstract class PooledConnection<Lease = unknown> {
     return this.link?.isSilent === true
   }
 
-  get isUnconfirmed(): boolean {
-    return this.link?.isUnconfirmed === true
+  get isQuiet(): boolean {
+    return this.link?.isQuiet === true
   }
 
   /** True if the connection's queue is so long that the pool keeps another connection warm. */
@@ -204,7 +138,7 @@ export abstract class PooledConnection<Lease = unknown> {
   /** Connections with a lower rank are used first. */
   get rank(): number {
     if (this.avoidUntilMs !== 0 && this.isAvoided) return 5
-    if (this.isSilent || this.isUnconfirmed) return 4
+    if (this.isSilent || this.isQuiet) return 4
     if (this.ejectedUntilMs !== 0) return 3
     if (this.isCongested) return 2
     return this.isExpiring || this.isLagging ? 1 : 0
@@ -259,7 +193,7 @@ export abstract class PooledConnection<Lease = unknown> {
     const { openedAtMs, expiresAtMs, group } = this.facts
     const isUnused = this.idleSinceMs > 0 && nowMs - this.idleSinceMs > this.idleLimitMs
     // A quiet connection is replaced at its next call, because handshakes would cost more than its pings.
-    if (this.isUnconfirmed && group.keepsWarm(this)) return
+    if (this.isQuiet && group.keepsWarm(this)) return
     if (nowMs >= expiresAtMs || (isUnused && !group.keepsWarm(this))) this.drain()
     else if (!this.isExpiring && nowMs >= expiresAtMs - (expiresAtMs - openedAtMs) * expiringShare) this.expire()
   }

@@ -3,15 +3,15 @@
  * a server that is silent while requests wait for it.
  */
 import type { Duplex } from 'node:stream'
-import { PooledConnection, type ConnectionFacts } from '../../mesh/balance/pooled-connection.ts'
-import { type LinkMonitor, linkLimits } from '../link/link-monitor.ts'
-import type { Carrier, CarrierStream } from './carrier.ts'
-import type { RequestFields } from './fields.ts'
-import type { ChannelLimits, Http2Limits } from './limits.ts'
-import { isthmusHttp2 } from './alpn.ts'
-import { errorCode } from './wire/frames.ts'
-import { Http2Session } from './wire/session.ts'
-import type { StreamOwner } from './wire/stream.ts'
+import { PooledConnection, type ConnectionFacts } from './pooled-connection.ts'
+import type { LinkMonitor } from '../link/link-monitor.ts'
+import type { Carrier, CarrierStream } from '../http2/carrier.ts'
+import type { RequestFields } from '../http2/fields.ts'
+import type { ChannelLimits, Http2Limits } from '../http2/limits.ts'
+import { isthmusHttp2 } from '../http2/alpn.ts'
+import { errorCode } from '../http2/wire/frames.ts'
+import { Http2Session } from '../http2/wire/session.ts'
+import type { StreamOwner } from '../http2/wire/stream.ts'
 
 export class Channel extends PooledConnection<Channel> implements Carrier {
   readonly isMultiplexed = true
@@ -38,6 +38,7 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
       closed: () => this.ended(),
     })
     this.link = this.session.link
+    this.link.profile = facts.limits.link
     if (limits.probe) this.session.measureLink()
     // The HTTP/2 session needs no half-open socket, because a server that closes its side sends no more responses.
     if ('allowHalfOpen' in stream) stream.allowHalfOpen = false
@@ -97,16 +98,23 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
 
   override check(nowMs: number): void {
     const { limits, link } = this
-    const { group, limits: pool, outageToleranceMs } = this.facts
-    const isAwaited = group.requests > 0 || group.isSuspect
-    if (this.requests > 0) link.wake()
-    const idlePingMs = Math.max(pool.idlePingMs, link.isQuiet ? linkLimits.quietPingMs : 0)
-    if (limits.probe) link.check(nowMs, isAwaited ? limits.pingAfterMs : idlePingMs, this.own && !link.isQuiet)
+    const { group, outageToleranceMs } = this.facts
+    const hasStreams = this.requests > 0
+    if (hasStreams) link.wake()
+    const use = {
+      hasStreams,
+      hasInFlight: hasStreams,
+      isAwaited: group.requests > 0 || group.hasLatePing,
+      isIdle: link.isIdle,
+      measuresRtt: this.own,
+      outageToleranceMs: outageToleranceMs?.(),
+    }
+    const isDead = limits.probe && link.check(nowMs, use) === 'dead'
     super.check(nowMs)
     if (this.requests > 0 || this.state !== 'DRAINING') this.emptySinceMs = nowMs
     // The server received a GOAWAY and has not closed the connection.
     else if (nowMs - this.emptySinceMs >= limits.farewellMs) return this.destroy()
-    if (this.requests > 0 ? link.isDead(outageToleranceMs?.()) : link.isStalled) this.destroy()
+    if (isDead) this.destroy()
   }
 
   protected goAway(): void {

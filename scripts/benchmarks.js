@@ -26,6 +26,7 @@ export const benchmarks = {
     "a vendor's traffic, CPU and memory for 10, 100 and 1,000 idle customers, its restart and upgrade; one customer's trouble; needs root",
   ),
   names: at('fleet/names', 'the first call to a name of `up --dns`, with 10 and 200 customers; needs root'),
+  files: at('files', '`isthmus apply` with a file for each of 100 and 1,000 customers; --ports adds an imported port to each'),
   partitions: at('partitions', '200 admin partitions of 100 services, beside the same services in one'),
   hosts: at('hosts/main', 'the cost to a server of 1,000 client agents'),
   'hosts-failover': at('hosts/several', '1,000 client agents whose server stops; needs etcd'),

@@ -139,6 +139,12 @@ const table: Row[] = [
     packages: ['node:*'],
     why: 'the apps and imported ports of this host; knows no HTTP',
   },
+  {
+    at: 'src/agent/apply',
+    src: [...everyMesh, 'src/wire', 'src/agent/apps', 'src/agent/sharing/share-request.ts', 'src/agent/diagnostics/file-problems.ts'],
+    packages: ['node:*', 'zod'],
+    why: "the files of `isthmus apply`: a client of the agent's own API",
+  },
   { at: 'src/agent/snapshots', src: [...everyMesh, 'src/wire', 'src/agent/catalog'], packages: ['node:*'], why: 'what a proxy is told' },
   {
     at: 'src/agent/traffic',
@@ -188,6 +194,7 @@ const table: Row[] = [
       'src/agent/agentless',
       'src/agent/audit',
       'src/agent/apps',
+      'src/agent/apply',
       'src/agent/backup',
       'src/agent/kv',
       'src/agent/observed',

@@ -5,9 +5,12 @@
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import type { Clock } from '../lib/clock.ts'
 import { Closing } from '../lib/closing.ts'
+import { ipv4Loopback } from '../lib/dial/loopback.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import { logLevel, type Logger } from '../lib/log.ts'
+import { followsFileMeta } from '../mesh/catalog/single-host.ts'
 import { openAgentLog } from './agent-log.ts'
+import { ownApi } from './apply/own-api.ts'
 import type { ClientOptions } from './client-agent.ts'
 import { judgeConsulData } from './config/consul-data.ts'
 import type { JoinSettings } from './config/join-settings.ts'
@@ -16,7 +19,7 @@ import { watchConfigFiles } from './config/watch-files.ts'
 import type { AgentParts, ServerParts } from './http/parts.ts'
 import { startListeners, type ListenerOptions, type Listeners } from './listeners.ts'
 import type { NodeAccess } from './members/node-access.ts'
-import { openOwnAccess } from './own-access.ts'
+import { joinedHostToken, openOwnAccess } from './own-access.ts'
 import { loadTlsFiles } from './tls/tls-files.ts'
 import { startTelemetry } from './telemetry.ts'
 
@@ -27,6 +30,8 @@ export interface AgentOptions {
   onConfig?: (config: AgentConfig) => void
   /** Aborts a start that waits for other hosts, as when a client agent retries joining until a server responds. */
   signal?: AbortSignal
+  /** Returns the path that a host of `isthmus up --apply` follows at the moment. This is not a stable API. */
+  followedPath?: (config: AgentConfig) => string | undefined
   /** Platform integration for a server. This is not a stable API. */
   extension?: ServerExtension
 }
@@ -107,6 +112,11 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
     const facts = { datacenter, node, http: httpUrl, https: httpsUrl, dns: dnsPort, grpcTls: grpcTlsPort, trustDomain: ca.trustDomain }
     logger.info(facts, 'agent is up')
     if (config.autoReloadConfig) closing.keep(reloadOnChange(sources, parts, logger))
+    if (options.followedPath && config.nodeMeta[followsFileMeta]) {
+      const [{ FileFollower }, token] = [await import('./apply/follow-files.ts'), joinedHostToken(config) ?? managementToken ?? '']
+      const own = ownApi(api.serve, { token, origin: { kind: 'loopback', address: ipv4Loopback } })
+      closing.keep(new FileFollower({ api: own, node, path: () => options.followedPath!(config), logger }))
+    }
     return {
       // A client agent learns the datacenter when it joins.
       config: { ...config, datacenter },

@@ -71,6 +71,7 @@ export async function startHttpApi(
   const closed = relay && closedToOthers()
   if (closed !== undefined) logger.warn(closed)
   const { port, httpsPort, serve } = closing.keep(server)
+  parts.serveApi = serve
   if (http) parts.config.ports.http = port
   return {
     httpUrl: http ? urlOf('http', http, port) : '',

@@ -11,7 +11,7 @@ import { visible } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
-import { claimedUserHeader } from '../wire/audit.ts'
+import { claimHeaders } from '../wire/audit.ts'
 import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
 import { awaitOwnAgent } from './default-agent.ts'
 import { failureCode } from './next-steps.ts'
@@ -24,6 +24,8 @@ export interface Call {
   /** The request body. A Buffer is sent unchanged, and anything else as JSON. */
   body?: unknown
   signal?: AbortSignal | undefined
+  /** Replaces the client's timeout; 0 for none. */
+  timeoutMs?: number | undefined
 }
 
 export interface Answer {
@@ -209,8 +211,7 @@ export class AgentClient {
     const target = query.size === 0 ? path : `${path}?${query.toString()}`
     const payload = call.body === undefined ? undefined : Buffer.isBuffer(call.body) ? call.body : Buffer.from(JSON.stringify(call.body))
     const headers: Record<string, string | number> = { connection: 'close', 'user-agent': 'isthmus' }
-    const user = this.#context.env['SUDO_USER']
-    if (user && method !== 'GET') headers[claimedUserHeader] = encodeURIComponent(user)
+    if (method !== 'GET') Object.assign(headers, claimHeaders({ claimedUser: this.#context.env['SUDO_USER'] }))
     if (payload) headers['content-length'] = payload.length
     if (payload && !Buffer.isBuffer(call.body)) headers['content-type'] = 'application/json'
     return new Promise((resolve, reject) => {
@@ -223,7 +224,7 @@ export class AgentClient {
         path: target,
         headers,
         signal: call.signal,
-        timeout: this.#timeoutMs,
+        timeout: call.timeoutMs ?? this.#timeoutMs,
       })
       outgoing.on('response', incoming => {
         this.#hasAnswer = true

@@ -19,7 +19,7 @@ export const commands: readonly CommandGroup[] = [
   {
     names: ['apply'],
     listed: ['apply [options] <file>', 'Share the apps and open the ports that a YAML file lists'],
-    load: async () => (await import('./commands/apply/apply.ts')).registerApply,
+    load: async () => (await import('./commands/apply.ts')).registerApply,
   },
   { names: ['invite', 'accept'], load: async () => (await import('./commands/invite.ts')).registerInvite },
   {

@@ -18,15 +18,16 @@ export function demandOwnAgent(client: AgentClient, flag: string): void {
 }
 
 export async function hostOperation<Result>(
-  { client, sameAgent }: AgentCall,
+  { client, sameAgent }: Pick<AgentCall, 'client' | 'sameAgent'>,
   flag: string,
   method: string,
   path: string,
   body: object,
+  timeoutMs?: number,
 ): Promise<Result> {
   demandOwnAgent(client, flag)
   try {
-    return await client.json<Result>(method, path, { body })
+    return await client.json<Result>(method, path, { body, timeoutMs })
   } catch (error) {
     if (!(error instanceof AnswerError)) throw error
     if (error.status === 404 && error.body === undefined)

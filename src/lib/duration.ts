@@ -52,3 +52,7 @@ export function formatDuration(ms: number): string {
 function trim(value: number): string {
   return String(Number(value.toFixed(9)))
 }
+
+/** The lifetime of a share needs a unit, because `30` could mean seconds or days. */
+export const isLifetime = (text: string) => /[smhd]$/.test(text) && readDuration(text) !== undefined
+export const lifetimeAdvice = 'write a duration with a unit of s, m, h or d and no space, such as 12h or 30d'

@@ -5,6 +5,16 @@ export const auditPath = '/v1/isthmus/audit'
 /** A command under sudo sends the name of the invoking user in this header, percent-encoded. */
 export const claimedUserHeader = 'x-isthmus-claimed-user'
 
+/** A step of `isthmus apply` sends the path of its file in this header, percent-encoded. */
+export const claimedFileHeader = 'x-isthmus-claimed-file'
+
+export function claimHeaders({ claimedUser, claimedFile }: { claimedUser?: string | undefined; claimedFile?: string | undefined } = {}) {
+  return {
+    ...(claimedUser && { [claimedUserHeader]: encodeURIComponent(claimedUser) }),
+    ...(claimedFile && { [claimedFileHeader]: encodeURIComponent(claimedFile) }),
+  }
+}
+
 /** Who made a change. All fields are absent if a server made it on its own. */
 export interface AuditActor {
   /** Absent for an actor without an ACL token. */
@@ -16,6 +26,8 @@ export interface AuditActor {
   Name?: string
   /** The local user behind sudo. The command states it and nothing verifies it, so any client can send any name. */
   ClaimedUser?: string
+  /** The file of `isthmus apply` that lists the change. It is the client's claim, too. */
+  ClaimedFile?: string
   /** The client's address, or the node whose agent relayed the request. */
   From?: string
   /** The HTTP method and the route's pattern. The URL is not recorded, because it could contain a secret. */
@@ -47,7 +59,8 @@ const anonymousAccessorId = '00000000-0000-0000-0000-000000000002'
 const anonymous = 'a client without an ACL token'
 
 export function actorText(actor: AuditActor): string {
-  return `${verifiedText(actor)}${actor.ClaimedUser ? `, claiming to be the user ${actor.ClaimedUser}` : ''}`
+  const { ClaimedUser: user, ClaimedFile: file } = actor
+  return `${verifiedText(actor)}${user ? `, claiming to be the user ${user}` : ''}${file ? `, applying ${JSON.stringify(file)}` : ''}`
 }
 
 function verifiedText({ AccessorID, Name, From }: AuditActor): string {

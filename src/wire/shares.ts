@@ -92,6 +92,7 @@ export interface ShareRow {
   Methods?: string[] | undefined
   Limits: string
   RequestsPerSecond?: number | undefined
+  RequestsMaxBurst?: number | undefined
   MaxConcurrentRequests?: number | undefined
   /** The limits for all callers of the peer together. */
   PeerLimits: string

@@ -15,6 +15,8 @@ export interface Actor {
   name?: string | undefined
   /** The local user that the client claims to act for. */
   claimedUser?: string | undefined
+  /** The file of `isthmus apply` that the client claims to apply. */
+  claimedFile?: string | undefined
   /** The client's address. Absent for work that no client has requested. */
   from?: string
   request?: string

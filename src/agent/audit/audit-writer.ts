@@ -117,7 +117,7 @@ export class AuditWriter {
   async #describeActor(actor: Actor | undefined): Promise<AuditActor> {
     if (!actor) return {}
     const { token, name } = actor
-    const origin = { ClaimedUser: actor.claimedUser, From: actor.from, Request: actor.request }
+    const origin = { ClaimedUser: actor.claimedUser, ClaimedFile: actor.claimedFile, From: actor.from, Request: actor.request }
     if (!token) return { Name: name?.slice(0, maxNameLength), ...origin }
     const stored = parsed(await this.#options.store.get(within(token.partition, keys.aclToken(token.accessorId))))
     const { description, serviceIdentities = [], nodeIdentities = [] } = (stored ?? {}) as Partial<AclToken>

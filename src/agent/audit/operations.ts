@@ -13,6 +13,8 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/isthmus/ports': 'import',
   'PUT /v1/internal/isthmus/port': 'import',
   'PUT /v1/internal/isthmus/port-number': 'import',
+  'PUT /v1/internal/isthmus/applied/import': 'import',
+  'DELETE /v1/internal/isthmus/applied/denial': 'share',
   'DELETE /v1/isthmus/ports': 'unimport',
   'POST /v1/isthmus/offboard': 'peering offboard',
   'POST /v1/isthmus/invitations': 'invite',

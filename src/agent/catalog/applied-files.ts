@@ -1,6 +1,6 @@
 /** Stores the records of `isthmus apply`. None can be deleted, because a revoked share would then count as new. */
 import { MeshError } from '../../lib/errors.ts'
-import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
+import { Applied, type AppliedEntry } from '../../mesh/records/applied-files.ts'
 import { parseRecord } from '../store/large-records.ts'
 import { putRecord } from './commit.ts'
 import { keys } from './keys.ts'
@@ -20,7 +20,8 @@ export class AppliedFiles {
     const { entries } = await this.#store.list(keys.appliedFile(''))
     return entries.map(({ value, modRevision }) => {
       const { node, applied } = parseRecord(value) as AppliedEntry
-      return { node, applied, index: modRevision, isRemoved: !this.#tables.node(node).value }
+      // A record of format 8 lacks the later fields.
+      return { node, applied: { ...Applied.parse({}), ...applied }, index: modRevision, isRemoved: !this.#tables.node(node).value }
     })
   }
 

@@ -1,12 +1,85 @@
-/** Reports the items that the last run of `isthmus apply` could not apply. */
+/** Reports the items that the last run of `isthmus apply` could not apply, and those that have since been closed or changed. */
 import { shellWord } from '../../lib/text/shell-word.ts'
-import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
+import type { Authorizer } from '../../mesh/acl/authorizer.ts'
+import { quotaText } from '../../mesh/config/quotas.ts'
+import {
+  type Applied,
+  type AppliedEntry,
+  type AppliedShare,
+  importTargets,
+  partsOfShareKey,
+  peerOf,
+} from '../../mesh/records/applied-files.ts'
+import { type OpenItems, type OpenShare, hasImportTerms, hasTerms, recordedCallers } from '../../mesh/records/open-items.ts'
+import { openItems } from '../sharing/open-items.ts'
+import type { TrafficScene } from '../traffic/traffic-rows.ts'
 import type { Found } from './problems.ts'
 
-export function* fileProblems(entries: readonly AppliedEntry[]): Generator<Found> {
+export function* fileProblems(entries: readonly AppliedEntry[], scene: TrafficScene, by: Authorizer): Generator<Found> {
+  let open: OpenItems | undefined
   for (const { node, applied } of entries) {
     const advice = `Unless "up --apply" follows the file, afterwards run on ${node}: isthmus apply ${shellWord(applied.file)}`
     for (const text of applied.failures) yield { kind: 'file-failed', severity: 'critical', text, advice: `Correct that. ${advice}` }
     for (const text of applied.waiting) yield { kind: 'file-waiting', text, advice: `Add what is missing. ${advice}` }
+    // A run in progress records an item before it opens it, and closes it before it forgets it.
+    if (applied.leaseEndMs > scene.nowMs) continue
+    open ??= openItems(scene.tables, scene.datacenter)
+    for (const each of [...endedItems(applied, open), ...changedItems(applied, open, node)])
+      if (!each.service || by.allows('intention', 'read', each.service)) yield each
   }
+}
+
+/** Finds the recorded items that were revoked or have expired. */
+export function* endedItems(applied: Applied, open: OpenItems): Generator<Found> {
+  const peers = new Set([...open.peers.map(each => each.name), '*'])
+  const ended = (what: string, file: string | undefined, peer: string, command: string, isDenied = false): Found => ({
+    kind: 'file-differs',
+    peer: peer.replace('*', ''),
+    text: `${file ?? applied.file} lists ${what}, which has ended and stays closed.`,
+    advice: `Remove it from the file${isDenied ? '' : '; listing it there again later restores it'}. To restore it now, ${peers.has(peer) ? '' : `connect ${peer} again, and `}run: ${command}`,
+  })
+  for (const [key, { file, flags, members = [] }] of Object.entries(applied.shares)) {
+    const { app, caller, peer } = partsOfShareKey(key)
+    const [share, command] = [open.shares[key], `isthmus share ${app} --with ${shellWord(caller)}`]
+    if (share?.isOpen) {
+      for (const member of members.filter(each => !share.members.includes(each)))
+        yield { ...ended(`the member ${member} of ${app} for ${peer}`, file, peer, `${command} --members ${member}`), service: app }
+      continue
+    }
+    const address = Object.hasOwn(applied.addresses, app) ? applied.addresses[app] : undefined
+    const hasMoved = address && !open.apps.some(each => each.name === app && each.url === address.url)
+    const restore = [command, '--replace', flags, hasMoved && address.flags].filter(Boolean).join(' ')
+    yield { ...ended(`${app} for ${caller}`, file, peer, restore, share?.isDenied), service: app }
+  }
+  for (const target of importTargets(applied).filter(each => hasImportEnded(applied, open, each))) {
+    const { file, flags = applied.ports[target] } = applied.imports[target] ?? {}
+    const what = `the ${target in applied.ports ? 'port for' : 'import of'} ${target}`
+    yield ended(what, file, peerOf(target), `isthmus import ${shellWord(target)} ${flags}`)
+  }
+}
+
+function* changedItems(applied: Applied, open: OpenItems, node: string): Generator<Found> {
+  const changed = (what: string, peer: string, file = applied.file): Found => ({
+    kind: 'file-differs',
+    peer: peer.replace('*', ''),
+    text: `The terms of ${what} differ from those in ${file}, which replace them whenever it is applied.`,
+    advice: `To keep them, write them into the file. To discard them, run on ${node}: isthmus apply ${shellWord(applied.file)}`,
+  })
+  for (const [key, recorded] of Object.entries(applied.shares)) {
+    const { app, caller, peer } = partsOfShareKey(key)
+    const share = open.shares[key]
+    if (share?.isOpen && differs(share, recorded)) yield { ...changed(`${app} for ${caller}`, peer, recorded.file), service: app }
+  }
+  for (const [target, { file, terms }] of Object.entries(applied.imports))
+    if (!hasImportEnded(applied, open, target) && !hasImportTerms(open, node, target, terms))
+      yield changed(`the import of ${target}`, peerOf(target), file)
+}
+
+const hasImportEnded = (applied: Applied, open: OpenItems, target: string) => recordedCallers(applied, open, target).closed.length > 0
+
+function differs(share: OpenShare, { terms, ttl, stored }: AppliedShare): boolean {
+  if (terms) return !hasTerms(share, terms, ttl)
+  // A record of a17ccfc has only this text, until the file is applied again.
+  const { paths, methods, limits } = share.terms ?? { paths: 'other rules' }
+  return stored !== undefined && stored !== [paths, methods, quotaText(limits), share.expiresAt && 'expires'].join('|')
 }

@@ -99,7 +99,9 @@ export function viewOf(facts: Facts, by: Authorizer): View {
       Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
   )
   const standing = () => [
-    ...(seesPartners ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles)] : []),
+    ...(seesPartners
+      ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles, scene, by)]
+      : []),
     ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
     ...(isOperator ? [...missingBackup(facts), ...facts.hookFailures.map(hookProblem)] : []),
     ...earlyTokenProblems(facts.earlyTokens, by),

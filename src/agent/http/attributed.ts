@@ -3,9 +3,10 @@
  * route that writes, except those in `unaudited`.
  */
 import { unescape } from 'node:querystring'
+import { visible } from '../../lib/text/escaped-text.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { accessHeaders } from '../../wire/access-report.ts'
-import { claimedUserHeader } from '../../wire/audit.ts'
+import { claimedFileHeader, claimedUserHeader } from '../../wire/audit.ts'
 import type { Resolved } from '../acl/resolver.ts'
 import { actingAs } from '../audit/actor.ts'
 import { operationOf } from '../audit/operations.ts'
@@ -37,7 +38,8 @@ export function handleAttributed(route: Route, call: Call, from: () => string): 
   // A login uses its own credential instead of a token, and its handler records that credential.
   const token = route.scope === 'login' ? undefined : tokenOf(call)
   const isServiceOwner = token?.authorizer.allows('mesh', 'write') === false
-  const origin = { claimedUser: claimedUserOf(call), from: from(), request }
+  const claimedFile = visible(unescape(call.header(claimedFileHeader) ?? '').slice(-256)) || undefined
+  const origin = { claimedUser: claimedUserOf(call), claimedFile, from: from(), request }
   return actingAs({ operation: operationOf(request), token, isServiceOwner, ...origin, changes: [] }, async () => {
     const reply = await route.handler(call)
     const report = await reportAccess(call)

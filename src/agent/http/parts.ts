@@ -7,6 +7,7 @@ import type { AccessControl } from '../acl/access-control.ts'
 import type { AgentAccess } from '../acl/agent-access.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { ManagedServices } from '../apps/managed-services.ts'
+import type { ServeApi } from '../apply/own-api.ts'
 import type { AuditLog } from '../audit/audit-log.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import type { Backup } from '../backup/backup.ts'
@@ -105,6 +106,8 @@ export interface AgentParts {
   notifier: { readonly failures: HookFailure[]; test(): Promise<HookFailure[]> }
   /** Only on a client agent: sends a PUT to a server, and returns its JSON. */
   askServer?: (path: string, token: string, body: object) => Promise<unknown>
+  /** Serves the API on a connection in memory. It is set once the HTTP server runs. */
+  serveApi?: ServeApi
   ca: CertificateAuthority
   peerings: Peerings
   snapshots: Snapshots

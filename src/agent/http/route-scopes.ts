@@ -6,7 +6,10 @@ import type { Route } from './route.ts'
 
 /** Scopes by the path prefix after `/v1/`. The first match applies. */
 const scopes: readonly (readonly [RegExp, Route['scope']])[] = [
-  [/^(?:catalog\/datacenters|coordinate\/datacenters|internal\/ui\/metrics-proxy|internal\/isthmus\/(?:sidecars|access-rules))/, undefined],
+  [
+    /^(?:catalog\/datacenters|coordinate\/datacenters|internal\/ui\/metrics-proxy|internal\/isthmus\/(?:sidecars|access-rules|apply$))/,
+    undefined,
+  ],
   [/^(?:catalog|health)\/(?:service|connect)\//, 'exports'],
   [/^acl\/(?:token\/self|logout)$/, 'token'],
   [/^acl\/(?:login|enrol)$/, 'login'],

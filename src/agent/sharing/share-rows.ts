@@ -142,6 +142,7 @@ function storedColumns(entry: ServiceIntentions, source: IntentionSource): Parti
     Paths: paths,
     Methods: methods,
     RequestsPerSecond: source.limits?.requestsPerSecond,
+    RequestsMaxBurst: source.limits?.requestsMaxBurst,
     MaxConcurrentRequests: source.limits?.maxConcurrentRequests,
   }
 }

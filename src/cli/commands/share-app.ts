@@ -1,11 +1,10 @@
 /** `isthmus share --app` and `isthmus remove-app`. The agent does the work (agent/apps/README.md). */
 import type { Command } from 'commander'
+import { certificatesOfFile } from '../../agent/apps/ca-file.ts'
 import { readSmallFile, readStdin } from '../../lib/host/user-input.ts'
-import { decodeText } from '../../lib/text/text-file.ts'
-import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
-import { appsPath, maxCaBytes } from '../../wire/apps.ts'
+import { appsPath } from '../../wire/apps.ts'
 import type { ShareResult } from '../../wire/shares.ts'
 import { type AgentCall, agentCommand, checkFormat, say, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'
@@ -31,15 +30,6 @@ export async function appFields({ flags, args, context }: AgentCall<AppFlags>): 
   const { url } = parseAppUrl(app)
   const CA = appCa && certificatesOfFile(appCa, appCa === '-' ? await readStdin(context) : readSmallFile(appCa))
   return { Name: args.join(), URL: url, CA, ServerName: appServerName, SourceAddress: sourceAddress }
-}
-
-export function certificatesOfFile(name: string, bytes: Buffer): string {
-  const isDer = bytes[0] === 0x30 && bytes[1]! > 0x80
-  const pem = isDer ? '' : certificateBlocks(decodeText(bytes, name)).join('\n')
-  if (!pem) throw new UserError(`${name} has no certificate in PEM. To convert one in DER: openssl x509 -inform der -in FILE`)
-  if (pem.length > maxCaBytes)
-    throw new UserError(`${name} has more than ${maxCaBytes / 1024} KiB of certificates. Give only the CA of the app.`)
-  return pem
 }
 
 /** Suggests a port for the partner's `--listen` that needs no privileges. */

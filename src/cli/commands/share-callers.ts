@@ -1,5 +1,6 @@
 /** The partner's side of `isthmus share`: which caller a bare peer name stands for, when it can call, and what it does next. */
 import { UserError } from '../../lib/user-error.ts'
+import { podCallersNote } from '../../mesh/catalog/kubernetes.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { say, type AgentCall } from '../command.ts'
@@ -48,10 +49,6 @@ export async function awaitReverseSessions({ client, context }: AgentCall, calle
     context.stderr.write(
       `Warning: ${Name} cannot reach this host yet. ${IsGuest ? 'A guest needs an open port: isthmus up --public HOST:PORT' : 'To find the cause: isthmus check'}\n`,
     )
-}
-
-export function podCallersNote(peer: string): string {
-  return `${peer} runs on Kubernetes, where pods call under their own names, so the share admits none of them. Ask which service calls, and write SERVICE@${peer} in place of ${peer}`
 }
 
 /** `callers` are as the user has written them. */

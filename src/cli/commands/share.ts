@@ -4,10 +4,11 @@
  */
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
-import { readDuration } from '../../lib/duration.ts'
+import { isLifetime, lifetimeAdvice } from '../../lib/duration.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
+import { type AppliedEntry, appliedPath, shareKey } from '../../mesh/records/applied-files.ts'
 import { appsPath } from '../../wire/apps.ts'
 import { sharesPath, type ShareResult, type ShareRow, shareStateOf } from '../../wire/shares.ts'
 import {
@@ -28,7 +29,6 @@ import { hostOperation } from '../host-operation.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
 import { withFlags } from '../with-flags.ts'
-import { listedShareNotes } from './apply/applied-record.ts'
 import { type AppFlags, appFields, registerRemoveApp, suggestedPort } from './share-app.ts'
 import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
@@ -92,7 +92,7 @@ export function registerShare(program: Command, context: CliContext): void {
     })
     const known = new KnownNames(call.client)
     printNotes(context, [
-      ...(await listedShareNotes(call.client, args, flags.with)),
+      ...(await listedShareNotes(call, flags.with)),
       ...(await known.serviceNotes(app ? [] : args)),
       ...(await known.peeringNotes(flags.with.map(each => each.split('@')[1]!))),
     ])
@@ -152,9 +152,21 @@ export function registerShare(program: Command, context: CliContext): void {
 }
 
 export function parseLifetime(text: string): string {
-  if (!/[smhd]$/.test(text) || readDuration(text) === undefined)
-    throw new InvalidArgumentError('write a duration with a unit of s, m, h or d and no space, such as 12h or 30d.')
+  if (!isLifetime(text)) throw new InvalidArgumentError(`${lifetimeAdvice}.`)
   return durationText(text)
+}
+
+/** Returns notes for the shares of a command that a file of `isthmus apply` lists, too. */
+async function listedShareNotes({ client, args }: AgentCall, callers: readonly string[]): Promise<string[]> {
+  const keys = args.flatMap(service => callers.map(caller => shareKey(service, caller)))
+  const entries = await client.json<AppliedEntry[]>('GET', appliedPath).catch(() => [])
+  const files = entries.flatMap(({ applied, isRemoved }) =>
+    keys.flatMap(key => (applied.shares[key] && !isRemoved ? (applied.shares[key].file ?? applied.file) : [])),
+  )
+  return [...new Set(files)].map(
+    file =>
+      `${file} lists this share, and its terms replace these whenever it is applied, with "up --apply" also at each start; make lasting changes there`,
+  )
 }
 
 async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: object): Promise<ShareResult> {

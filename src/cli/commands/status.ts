@@ -61,7 +61,7 @@ async function print({
 }: AgentCall<{ format: string; problems?: boolean; table?: boolean }>): Promise<void> {
   const format = checkFormat(flags.format)
   const all = await completeStatus(client)
-  all.Problems.push(...(await hostProblems(client, context, all)))
+  all.Problems.push(...(await hostProblems(client, context)))
   const status = name === undefined ? all : statusOfPartner(all, name)
   const problems = [...status.Problems, ...status.Partners.flatMap(each => each.Problems)]
   for (const each of problems) each.Advice = withFlags(each.Advice, sameAgent)

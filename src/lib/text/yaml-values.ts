@@ -1,5 +1,6 @@
-/** Turns a YAML document into plain values, in a time that is bounded by its size. */
-import type { Document, Node } from 'yaml'
+/** Turns a YAML document into plain values, in a time that is bounded by its size, and without blocking the process for long. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
+import type { CST, Document, LineCounter, Node } from 'yaml'
 import { loadYaml } from './yaml-on-demand.ts'
 
 const limits = {
@@ -8,21 +9,70 @@ const limits = {
   /** The size with all aliases expanded: the length of each text, plus `nodeSize` for each value. */
   expandedSize: 4 * 1024 * 1024,
   nodeSize: 16,
+  /** The number of tokens that are parsed in one turn of the event loop. */
+  tokensPerTurn: 2000,
 } as const
 
-/**
- * `document` must have been parsed with the failsafe schema and without `uniqueKeys`, whose time is quadratic. `null` and `~` become empty
- * values, so that they never count as a name or as an absent key.
- */
-export function valuesOf(document: Document, mistake: (offset: number, message: string) => Error): unknown {
+export interface YamlValues {
+  /** Every scalar is a string, so quotes make no difference. */
+  value: unknown
+  /** Returns the line of the value at `path`, or of its `key`. For one that is missing, it is that of the nearest value around it. */
+  lineOf: (path: readonly PropertyKey[], key?: string) => number
+}
+
+/** Throws the error that `mistake` returns for the first mistake. */
+export async function readYamlValues(source: string, mistake: (line: number, message: string) => Error): Promise<YamlValues> {
+  const { LineCounter: Lines, isMap, isNode } = loadYaml()
+  const lines = new Lines()
+  const mistakeAt = (offset: number, message: string) => mistake(lines.linePos(offset).line, message)
+  const [document, second] = compose(await tokensOf(source, lines), source.length)
+  const [error] = document!.errors
+  if (error) throw mistakeAt(error.pos[0], error.message)
+  if (second) throw mistakeAt(second.range![0], 'write one document, without this "---"')
+  const lineOf = (path: readonly PropertyKey[], key?: string) => {
+    const node = path.map((_, at) => document!.getIn(path.slice(0, at + 1), true)).findLast(isNode) ?? document!.contents
+    const found = (isMap(node) && node.items.find(each => String(each.key) === key)?.key) || node
+    return lines.linePos(isNode(found) ? found.range![0] : 0).line
+  }
+  return { value: valuesOf(document!, mistakeAt), lineOf }
+}
+
+async function tokensOf(source: string, lines: LineCounter): Promise<CST.Token[]> {
+  const { Lexer, Parser } = loadYaml()
+  const [parser, tokens] = [new Parser(lines.addNewLine), [] as CST.Token[]]
+  let count = 0
+  lines.addNewLine(0)
+  for (const lexeme of new Lexer().lex(source)) {
+    tokens.push(...parser.next(lexeme))
+    if (++count % limits.tokensPerTurn === 0) await nextTurn()
+  }
+  return [...tokens, ...parser.end()]
+}
+
+/** Returns the first two documents. */
+function compose(tokens: CST.Token[], length: number): (Document | undefined)[] {
+  const { stackTraceLimit } = Error
+  // The library creates an error for each misplaced character, and their stack traces would take seconds.
+  Error.stackTraceLimit = 0
+  try {
+    // The library's check of `uniqueKeys` takes quadratic time.
+    const [first, second] = new (loadYaml().Composer)({ schema: 'failsafe', merge: true, uniqueKeys: false }).compose(tokens, true, length)
+    return [first, second]
+  } finally {
+    Error.stackTraceLimit = stackTraceLimit
+  }
+}
+
+/** `null` and `~` become empty values, so that they never count as a name or as an absent key. */
+function valuesOf(document: Document, mistake: (offset: number, message: string) => Error): unknown {
   const { isAlias, isMap, isNode, isScalar, isSeq } = loadYaml()
-  const anchorSizes = new Map<string, number>()
+  const anchors = new Map<string, { node: Node; size: number }>()
   let aliases = 0
 
   const contentSize = (node: Node): number => {
     const refusal = (message: string, at = node) => mistake(at.range![0], message)
     if (isAlias(node)) {
-      const size = anchorSizes.get(node.source)
+      const size = anchors.get(node.source)?.size
       if (size === undefined) throw refusal('put quotes around a value that begins with *, or define that anchor before it')
       return size
     }
@@ -37,7 +87,11 @@ export function valuesOf(document: Document, mistake: (offset: number, message: 
       if (!isScalar(key)) throw refusal('write a key as plain text', isNode(key) ? key : node)
       if (keys.has(key.value)) throw refusal(`keys must be unique, and ${JSON.stringify(key.source)} is repeated`, key)
       keys.add(key.value)
-      return sum + sizeOf(key) + sizeOf(value)
+      const size = sizeOf(key) + sizeOf(value)
+      const merged = key.source === '<<' ? (isSeq(value) ? value.items : [value]) : []
+      if (!merged.every(each => isMap(isAlias(each) ? anchors.get(each.source)!.node : each)))
+        throw refusal('<< needs the alias of a mapping', key)
+      return sum + size
     }, 0)
   }
 
@@ -46,11 +100,11 @@ export function valuesOf(document: Document, mistake: (offset: number, message: 
     if ((node.anchor || isAlias(node)) && ++aliases > limits.aliases)
       throw mistake(node.range![0], `write at most ${limits.aliases} aliases and anchors`)
     // An alias inside its own anchor would never end.
-    if (node.anchor) anchorSizes.set(node.anchor, Infinity)
+    if (node.anchor) anchors.set(node.anchor, { node, size: Infinity })
     const size = limits.nodeSize + contentSize(node)
     if (size > limits.expandedSize)
       throw mistake(node.range![0], `with its aliases expanded, this exceeds ${limits.expandedSize / 1024 / 1024} MiB; use fewer of them`)
-    if (node.anchor) anchorSizes.set(node.anchor, size)
+    if (node.anchor) anchors.set(node.anchor, { node, size })
     return size
   }
 

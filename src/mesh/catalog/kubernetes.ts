@@ -201,3 +201,8 @@ export function parsePodSni(sni: string): { port: number; isPinned: boolean } | 
  * The source address from which a sidecar connects to an app that listens only on loopback, in a pod whose mode is `observe` or `enforce`.
  */
 export const podSourceAddress = '127.0.0.6'
+
+/** Warns of a share for the caller `host` of such a peer. */
+export function podCallersNote(peer: string): string {
+  return `${peer} runs on Kubernetes, where pods call under their own names, so the share admits none of them. Ask which service calls, and write SERVICE@${peer} in place of ${peer}`
+}

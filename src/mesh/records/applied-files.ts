@@ -1,23 +1,69 @@
-/** The record of what the file of `isthmus apply` has listed on a host. */
+/**
+ * The record of what the files of `isthmus apply` have listed on a host. An item that is in the record but not open was revoked, and no file
+ * may bring it back. The commands of a17ccfc read and write the record too, so its fields keep their types.
+ */
 import * as z from 'zod'
+import { Quota } from '../config/quotas.ts'
+import { nameKey } from '../names/service-name.ts'
 
 export const appliedPath = '/v1/internal/isthmus/applied'
 
+const names = z.array(z.string())
+/** The absolute path of the file that lists an item. Records of a17ccfc lack it. */
+const file = z.string().optional()
+
+/** The requests that a share allows. Empty lists allow all. */
+export const RequestTerms = z.object({ paths: names, methods: names, limits: Quota })
+export type RequestTerms = z.infer<typeof RequestTerms>
+
+export const AppliedShare = z.object({
+  file,
+  /** The terms as flags of `isthmus share`, for advice. */
+  flags: z.string(),
+  /** Absent until the share is stored. */
+  terms: RequestTerms.optional(),
+  /** The `for` with which the expiry was set. */
+  ttl: z.string().optional(),
+  /** A `for` that was about to be stored. It has been if the share's expiry is no longer `formerExpiry`. */
+  pending: z.object({ ttl: z.string(), formerExpiry: z.string().optional() }).optional(),
+  members: names.optional(),
+  /** The terms as a17ccfc has recorded them, as text. */
+  stored: z.string().optional(),
+})
+export type AppliedShare = z.infer<typeof AppliedShare>
+
+/** With `listen`, the caller `host` is implied, and the origins are those of the port. */
+export const ImportTerms = z.object({
+  listen: z.string().optional(),
+  callers: names,
+  hosts: names,
+  origins: names,
+  isForAllPeers: z.boolean().optional(),
+})
+export type ImportTerms = z.infer<typeof ImportTerms>
+
 export const Applied = z.looseObject({
+  /** The applied file or directory. */
   file: z.string().default(''),
-  /** By app: the digest of its address, and the optional keys that the file has set. */
-  apps: z.record(z.string(), z.object({ digest: z.string(), keys: z.array(z.string()) })).default({}),
+  /** By app: the digest of its settings, and the optional keys that the file has set. */
+  apps: z.record(z.string(), z.object({ file, digest: z.string(), keys: names })).default({}),
   /** By app: its listed address, also as flags of `isthmus share`. It is not applied while all shares of the app have ended. */
   addresses: z.record(z.string(), z.object({ url: z.string(), flags: z.string() })).default({}),
-  /** By app and caller: the terms as flags of `isthmus share`, the `for` with which the expiry was set, and the resulting terms. */
-  shares: z.record(z.string(), z.object({ flags: z.string(), ttl: z.string().optional(), stored: z.string().optional() })).default({}),
-  /** By `SERVICE@PEER`: the flags of `isthmus import`. */
+  /** By `shareKey`. */
+  shares: z.record(z.string(), AppliedShare).default({}),
+  /** By `SERVICE@PEER`, for the imports that have a port: the flags of `isthmus import`. */
   ports: z.record(z.string(), z.string()).default({}),
+  /** By `SERVICE@PEER`. A port that a17ccfc has recorded has no entry here. */
+  imports: z.record(z.string(), z.object({ file, flags: z.string(), terms: ImportTerms })).default({}),
+  /** The items that have left a file of a directory while they were closed or had an expiry. Another file may list them later. */
+  departed: z
+    .record(z.string(), z.object({ file, isClosed: z.boolean(), ttl: z.string().optional(), expiresAt: z.string().optional() }))
+    .default({}),
   /** The items that were copied from the records of removed hosts, each as `INDEX KEY`. */
-  inherited: z.array(z.string()).optional(),
-  failures: z.array(z.string()).default([]),
+  inherited: names.optional(),
+  failures: names.default([]),
   /** The items that wait for a partner, or for an app's name to resolve. */
-  waiting: z.array(z.string()).default([]),
+  waiting: names.default([]),
   leaseEndMs: z.number().default(0),
 })
 export type Applied = z.infer<typeof Applied>
@@ -28,3 +74,17 @@ export type AppliedEntry = z.infer<typeof AppliedEntry> & {
   /** Set by the agent if the node has left the catalog. */
   isRemoved?: boolean
 }
+
+/** `caller` is `SERVICE@PEER`. */
+export const shareKey = (app: string, caller: string) => `${nameKey(app)} ${caller}`
+
+export function partsOfShareKey(key: string): { app: string; caller: string; peer: string } {
+  const [app = '', caller = ''] = key.split(' ')
+  return { app, caller, peer: peerOf(caller) }
+}
+
+/** Returns the peer of a caller or of an import, both of which are `SERVICE@PEER`. */
+export const peerOf = (name: string) => name.split('@')[1]!
+
+/** Returns the `SERVICE@PEER` of all recorded imports. */
+export const importTargets = ({ ports, imports }: Applied) => Object.keys({ ...ports, ...imports })

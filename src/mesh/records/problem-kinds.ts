@@ -77,6 +77,7 @@ const rows = {
   'update-lost': { section: 'peer' },
   'file-failed': { section: 'shares' },
   'file-waiting': { section: 'shares' },
+  'file-differs': { section: 'shares' },
   'share-ended': { section: 'shares' },
   'share-expiring': { section: 'shares' },
   'share-mismatch': { section: 'shares' },

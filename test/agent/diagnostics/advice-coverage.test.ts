@@ -10,7 +10,7 @@ const kinds = {
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
     upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-misnamed peer-pending peer-silent share-down
-    share-ended share-expiring share-mismatch trust-refused file-failed file-waiting limit-reached restriction-open`),
+    share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-waiting limit-reached restriction-open`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
   /** Their advice has no command, or one that changes nothing. */
@@ -38,7 +38,11 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'acl set-agent-token': 'lacks a token, and its advice works',
   },
   'dormant-entries': { 'config write': 'entry-dormant' },
-  'file-problems': { apply: { notRun: 'repeats the command that has failed; see test/e2e/sharing/apply.test.ts' } },
+  'file-problems': {
+    apply: { notRun: 'repeats the command that has failed; see test/e2e/sharing/apply.test.ts' },
+    share: 'the advised command restores it on the listed terms',
+    import: 'the advised command opens the port again',
+  },
   'guest-problems': {
     gateway: 'a missing mesh gateway',
     'guest configure': 'without a domain',
@@ -123,6 +127,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
 const folders = words(`
   agent/backup agent/diagnostics agent/http/access agent/http/endpoints/operator agent/sharing agent/traffic cli/commands/check mesh/access`)
 const testFiles = words(`
+  e2e/sharing/apply
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
   e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl agent/peering/partner-meta`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g

@@ -2,10 +2,9 @@
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { readAccessFile } from '../../../src/cli/commands/apply/apply.ts'
-import { reconcile } from '../../../src/cli/commands/apply/reconcile.ts'
 import { Host } from '../../../src/cli/commands/up/host.ts'
 import type { ShareRow } from '../../../src/wire/shares.ts'
+import type { Status } from '../../../src/wire/status.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { needsLinux } from '../../support/needs.ts'
 import { until } from '../../support/processes.ts'
@@ -52,16 +51,12 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     t.match(await acme.run(`apply ${imports}`), { code: 1, stderr: /follows .*acme\.yaml/ }, 'a host has one file')
   })
 
-  await t.test('terms that a command has changed are reported, even if it ran while the file was applied', async t => {
+  await t.test('terms that a command has changed are a problem in the API', async t => {
+    t.match(await acme.run('share hook --with vendor --path /d'), { stderr: /lists this share/ })
     const client = new Host(acme.directory).client()
-    const send = client.json.bind(client)
-    client.json = async <T>(...request: Parameters<typeof send>) => {
-      const response = await send<T>(...request)
-      if (request[0] === 'PUT') t.match(await acme.run('share hook --with vendor --path /d'), { stderr: /lists this share/ })
-      return response
-    }
-    await reconcile(client, file, await readAccessFile(file))
-    await problem(/terms of hook for host@vendor differ/)
+    const differing = async () =>
+      (await client.json<Status>('GET', '/v1/isthmus/status')).Partners[0]!.Problems.find(each => each.Kind === 'file-differs')
+    t.match(await until('the difference is reported', differing), { Peer: 'vendor', Text: /terms of hook for host@vendor differ/ })
   })
 
   await t.test('up has its own exit code if only an item fails', async t => {
@@ -74,13 +69,28 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     await acme.must(`apply ${file}`)
   })
 
-  await t.test('a retry repeats an item that has failed', async t => {
-    const own = written('retry.yaml', `imports: [{ service: hook@acme, listen: ${publicPort} }]`)
-    const [client, listed] = [new Host(vendor.directory).client(), await readAccessFile(own)]
-    await vendor.must(`apply ${written('retry.yaml', 'imports: []')}`)
-    await vendor.must(`import hook@acme --listen ${port}`)
-    for (const isRetry of [false, true])
-      t.equal((await reconcile(client, own, listed, { isRetry })).Failures.length, 1, `isRetry: ${isRetry}`)
+  await t.test('a directory has a file for each partner', async t => {
+    const folder = temporaryDirectory('partners')
+    const put = (name: string, text: string) => writeFileSync(join(folder, name), text)
+    const callers = async () => (JSON.parse(await vendor.must('share web --format json')) as ShareRow[]).map(each => each.Caller)
+    put('app.yaml', `apps: [{ name: web, app: "${app.flags.split(' ')[1]}", source-address: 127.0.0.6, shares: [] }]`)
+    put('a.yaml', 'apps: [{ name: web, shares: [{ with: a@acme, path: /a, members: web-0 }] }]')
+    put('b.yaml', 'apps: [{ name: web, shares: [{ with: b@acme }] }]\nimports: [{ service: db@acme, for: [x, y], host: db.acme.example }]')
+    put('imports.yaml', readFileSync(imports, 'utf8'))
+    t.match(await vendor.run(`apply ${folder}`), { code: 0, stdout: /x may call db@acme/, stderr: /replaces .*vendor\.yaml/ })
+    t.same(await callers(), ['a', 'b'], 'several files list shares of one app')
+    t.match(await vendor.must('audit service-intentions web'), /applying ".*\/b\.yaml"/, 'the audit log names the file')
+    t.match(await vendor.run(`apply ${folder}`), { stdout: 'Nothing was changed.\n', stderr: /^(?!.*(?:differ|ended))/s })
+
+    put('a.yaml', 'apps: [{ name: web, shares: [{ with: a@acme, path: /a }] }]')
+    t.match(await vendor.must(`apply ${folder}`), /^- .*web-0/m, 'a member that leaves its file is withdrawn')
+    put('c.yaml', 'apps:\n  - name: web\n    shares:\n      - with: a@acme')
+    t.match(await vendor.run(`apply ${folder}`), { code: 1, stderr: /a\.yaml:1 and .*c\.yaml:4 both list web for a@acme/ })
+    rmSync(join(folder, 'c.yaml'))
+    rmSync(join(folder, 'b.yaml'))
+    put('a.yaml', 'apps: [')
+    t.match(await vendor.run(`apply ${folder}`), { code: 1, stdout: /- .*y may call db@acme/, stderr: /a\.yaml:1/ })
+    t.same(await callers(), ['a'], 'a broken file keeps its share, and a deleted one loses it')
     await vendor.must(`apply ${imports}`)
   })
 
@@ -161,8 +171,13 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
       ['own'],
     )
     await vendor.must('unimport hook@acme')
-    t.match(await vendor.run(`apply ${imports}`), { code: 0, stderr: /stays closed/ })
-    await vendor.must(`import hook@acme --listen ${port}`)
+    const closed = await vendor.run(`apply ${imports}`)
+    t.match(closed, { code: 0, stderr: /stays closed/ })
+    t.match(
+      await vendor.must(/run: isthmus (.*)/.exec(closed.stderr)![1]!),
+      `${port} leads to hook@acme`,
+      'the advised command opens the port again',
+    )
     await vendor.must(`apply ${written('vendor.yaml', 'imports: []')}`)
     t.equal(await statusAt(port), 0, 'the port is closed')
   })

@@ -4,7 +4,7 @@ import type { IncomingMessage } from 'node:http'
 import { text } from 'node:stream/consumers'
 import { type ErrorCode, MeshError, messageOf } from '../../../lib/errors.ts'
 import { PendingChange } from '../../../mesh/catalog/managed-service.ts'
-import { claimedUserHeader } from '../../../wire/audit.ts'
+import { claimHeaders } from '../../../wire/audit.ts'
 import { nodeApi } from '../../../wire/node-link.ts'
 import { currentActor } from '../../audit/actor.ts'
 import type { ServerLink } from '../link/server-link.ts'
@@ -22,8 +22,7 @@ export async function askForPending(link: ServerLink, registered: string[]): Pro
 /** Sends a PUT, or a GET if there is no body, and turns a refusal back into an error with a code. */
 export async function askServer(relay: Relay, path: string, token: string, body?: object): Promise<unknown> {
   let [status, reply] = [0, '']
-  const user = currentActor()?.claimedUser
-  const headers = { ...(token && { 'x-consul-token': token }), ...(user && { [claimedUserHeader]: encodeURIComponent(user) }) }
+  const headers = { ...(token && { 'x-consul-token': token }), ...claimHeaders(currentActor()) }
   try {
     const sent = relay.request(path, headers, body ? 'PUT' : 'GET').on('error', () => {})
     const [answer] = (await once(sent.end(JSON.stringify(body)), 'response')) as [IncomingMessage]

@@ -1,7 +1,6 @@
 /** `isthmus agent`: runs an agent until it is stopped. Flags override environment variables, which override configuration files. */
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { dirname } from 'node:path'
-import { followsFileMeta } from '../../../mesh/catalog/single-host.ts'
 import { reportReady } from '../../process/successor.ts'
 import { settingsOf, withSettingFlags } from './flags.ts'
 import type { ConfigFormat } from '../../../lib/text/document-format.ts'
@@ -9,6 +8,7 @@ import { collectTexts, parseConfigFormat, say, wholeNumber } from '../../command
 import { messageOf } from '../../../lib/errors.ts'
 import { dataPlace } from '../../../agent/config/data-place.ts'
 import type { AgentConfig } from '../../../agent/config/load.ts'
+import { Host } from '../up/host.ts'
 import { ConfiguredWatches, readWatches } from './configured-watches.ts'
 import type { CliContext } from '../../context.ts'
 import { PidFile } from '../../process/pid-file.ts'
@@ -107,7 +107,7 @@ export function registerAgent(program: Command, context: CliContext): void {
         readWatches(next.watches)
         watches?.apply(next.watches, agent.address)
       }
-      const agent = await startAgent(sources, { onConfig, signal, extension })
+      const agent = await startAgent(sources, { onConfig, signal, extension, followedPath })
       const { config, logger } = agent
       // Write the pid file only after the agent has opened its data. A second agent on the same data then fails before it can replace the
       // first agent's pid file.
@@ -138,16 +138,9 @@ export function registerAgent(program: Command, context: CliContext): void {
       const status = `agent ${config.nodeName} of ${config.datacenter} is ready`
       void manager.ready(status)
       reportReady(false)
-      const stopping = new AbortController()
-      const following =
-        config.dataDir && config.nodeMeta[followsFileMeta]
-          ? (await import('../apply/follow-file.ts')).followFile(dirname(config.dataDir), logger, stopping.signal)
-          : undefined
       return {
         async stop(signal?: NodeJS.Signals) {
           void manager.stopping(endingMs)
-          stopping.abort()
-          await following
           if (signal && (config.leavesOn as Partial<Record<string, boolean>>)[signal]) {
             agent.leave()
             await agent.left
@@ -167,6 +160,12 @@ export function registerAgent(program: Command, context: CliContext): void {
     }
     await untilSignal(start, { isService: true })
   })
+}
+
+/** `up` can change the path without restarting the agent. Until its first run has succeeded, it applies the files itself. */
+function followedPath({ dataDir = '' }: AgentConfig): string | undefined {
+  const { apply, applied } = new Host(dirname(dataDir)).settings
+  return applied && apply
 }
 
 /** The given flags as a configuration fragment. */

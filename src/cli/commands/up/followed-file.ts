@@ -1,10 +1,9 @@
-/** The flag `--apply` of `isthmus up`. The agent follows later changes of the file (apply/follow-file.ts). */
+/** The flag `--apply` of `isthmus up`. The agent follows later changes (agent/apply/follow-files.ts). */
 import { resolve } from 'node:path'
+import { readListing } from '../../../agent/apply/read-files.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { recordFailures } from '../apply/applied-record.ts'
-import { printApplied, readAccessFile } from '../apply/apply.ts'
-import { reconcile } from '../apply/reconcile.ts'
+import { printApplied, requestApply } from '../apply.ts'
 import type { Phases, Up } from './step.ts'
 
 /** EX_TEMPFAIL of sysexits.h: the host runs, but an item of its file is not applied. scripts/release/hooks.sh tests for it. */
@@ -16,8 +15,9 @@ export async function followedFileStep(up: Up<{ apply?: string | false }>): Prom
   host.settings.apply = path
   if (path !== undefined) {
     try {
-      await readAccessFile(path)
-      runner.demandReadable(path)
+      const { error, files } = await readListing(path)
+      if (error !== undefined) throw new UserError(error)
+      for (const file of files) if (file.error === undefined) runner.demandReadable(file.path)
     } catch (error) {
       if (flags.apply) up.fail(error)
       else up.warn(error)
@@ -25,8 +25,9 @@ export async function followedFileStep(up: Up<{ apply?: string | false }>): Prom
     }
   }
   const apply = async () => {
-    if (path !== undefined) printApplied(await reconcile(host.client(), path, await readAccessFile(path)), context)
-    else if (former.apply) await recordFailures(host.client(), former.apply, [])
+    const call = { client: host.client(), sameAgent: '' }
+    if (path !== undefined) printApplied(await requestApply(call, { listing: await readListing(path) }), context)
+    else if (former.apply) await requestApply(call, {})
   }
   // A failed item must not undo the host, because its invitation is used up.
   const onFailure = (error: unknown) => {

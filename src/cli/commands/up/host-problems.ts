@@ -1,31 +1,23 @@
-/**
- * The problems that `status` and `check` add to the agent's: those of a client agent's disk, of the installation, of the next boot, of
- * `--dns`, and of the file of `apply`.
- */
+/** The problems that `status` and `check` add to the agent's: those of a client agent's disk, of the installation, of the next boot, and of `--dns`. */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { buildName } from '../../../lib/version.ts'
-import type { StatusProblem, Status } from '../../../wire/status.ts'
+import type { StatusProblem } from '../../../wire/status.ts'
 import type { CliContext } from '../../context.ts'
 import { localProblem } from '../../local-problem.ts'
 import { validateConfig } from '../agent/validate.ts'
-import { fileProblems } from '../apply/file-problems.ts'
 import { readImports } from '../import-list.ts'
 import { type Host, hostOfClient } from './host.ts'
 import { programDigest, programPath } from './installation.ts'
 import { nameProblems } from './names/name-problems.ts'
 import { bootObstacles, installedDirectory } from './systemd.ts'
 
-export async function hostProblems(client: AgentClient, context: CliContext, status?: Status): Promise<StatusProblem[]> {
+export async function hostProblems(client: AgentClient, context: CliContext): Promise<StatusProblem[]> {
   const host = hostOfClient(client, context)
-  return [
-    ...(await ownStoreProblems(client)),
-    ...(host ? await installationProblems(host, client) : []),
-    ...(await fileProblems(client, status)),
-  ]
+  return [...(await ownStoreProblems(client)), ...(host ? await installationProblems(host, client) : [])]
 }
 
 /** The servers do not know the state of a client agent's disk. Reports nothing if the token lacks `agent:read`. */

@@ -63,8 +63,8 @@ export function registerUp(program: Command, context: CliContext): void {
     .option('--accept <file>', "accept a partner's invitation; - for standard input")
     .option('--join <file>', 'become a further host of a cluster, with the file of "join-token create --host"; needs --bind')
     .option(
-      '--apply <file>',
-      `share the apps and open the ports that this YAML file lists, and follow its changes; exits with ${unappliedExitCode} if only an item fails`,
+      '--apply <path>',
+      `apply this YAML file or directory in place of a former one, and follow its changes; exits with ${unappliedExitCode} if only an item fails`,
     )
     .option('--no-apply', 'stop following the file, and keep what is open')
     .option('--dns', 'let all programs of this host call imported services by name; without root, only answer DNS queries on loopback')

@@ -1,20 +1,111 @@
-/** The records of `isthmus apply`. */
+/** The route of `isthmus apply`, and those that its steps need besides the operations of commands (agent/apply/README.md). */
 import * as z from 'zod'
-import { AppliedEntry, appliedPath } from '../../../../mesh/records/applied-files.ts'
+import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
+import { hostService } from '../../../../mesh/catalog/single-host.ts'
+import { emptyImports, type ImportedServices } from '../../../../mesh/config/imported-services.ts'
+import { isSameName } from '../../../../mesh/names/service-name.ts'
+import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../mesh/records/applied-files.ts'
+import { importDiff, withImport, withOrigins, withoutParts } from '../../../../mesh/sharing/import-items.ts'
+import type { OpenItems } from '../../../../mesh/records/open-items.ts'
+import { isCaller } from '../../../../mesh/sharing/shares.ts'
+import { ApplyRequest, DenialRemoval, ImportEdit, applyPath, denialPath, importEditPath, openItemsPath } from '../../../../wire/apply.ts'
+import { claimHeaders } from '../../../../wire/audit.ts'
+import type { ShareResult } from '../../../../wire/shares.ts'
+import { ownApi } from '../../../apply/own-api.ts'
+import { currentActor } from '../../../audit/actor.ts'
+import { openItems } from '../../../sharing/open-items.ts'
+import { callerOf } from '../../../sharing/share-request.ts'
+import { reportAccess } from '../../access/report.ts'
+import { viewerOf } from '../../access/sharing.ts'
 import { blockedWith } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
-import { permission } from '../../needs.ts'
+import { permission, permissions } from '../../needs.ts'
+import { headersOf } from '../../registrant.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
+import { refuseCuttingOff } from './ports.ts'
+import { readsStatus } from './status.ts'
 
-async function write({ agent, body }: Call): Promise<Reply> {
-  const { data } = AppliedEntry.safeParse(decodeBody(body, z.unknown(), { prefix: 'Request decode failed' }))
-  if (!data) throw badRequest('The body is not a record of "isthmus apply". Use that command.')
-  return json(await agent.appliedFiles.write(data))
+function bodyOf<Body>({ body }: Call, schema: z.ZodType<Body>): Body {
+  const { data } = schema.safeParse(decodeBody(body, z.unknown(), { prefix: 'Request decode failed' }))
+  if (data === undefined) throw badRequest('The body is not one of "isthmus apply". Use that command, of the same release as the agent.')
+  return data
 }
 
+async function apply(call: Call): Promise<Reply> {
+  const { listing, isDryRun } = bodyOf(call, ApplyRequest)
+  const { agent, token, origin, signal } = call
+  // A request that has passed a reverse proxy must not become a local one.
+  const forwarding = Object.entries(headersOf(call)).filter(([, value]) => value !== undefined)
+  const headers = { ...Object.fromEntries(forwarding), ...claimHeaders({ claimedUser: currentActor()?.claimedUser }) }
+  const api = ownApi(agent.serveApi!, { token, origin, headers })
+  const { applyFiles } = await import('../../../apply/apply-files.ts')
+  const { Diff, Warnings, Failures, Waiting } = await applyFiles(api, listing, { node: agent.config.nodeName, isDryRun, signal })
+  return json({ Diff, Warnings, Failures, Waiting })
+}
+
+/** A share that the token may not read looks closed, so the plan opens nothing for it. */
+async function visibleItems(call: Call): Promise<OpenItems> {
+  const { unfiltered: tables, agent } = call
+  await tables.catchUp()
+  const [open, by] = [openItems(tables, agent.config.datacenter), viewerOf(call)]
+  return {
+    ...open,
+    apps: open.apps.filter(({ name, node }) => by.allows('service', 'read', name) && by.allows('node', 'read', node)),
+    shares: Object.fromEntries(Object.entries(open.shares).filter(([key]) => by.allows('intention', 'read', partsOfShareKey(key).app))),
+    ports: by.allows('service', 'read', hostService) ? open.ports : {},
+  }
+}
+
+async function editImport(call: Call): Promise<Reply> {
+  const { target, isForAllPeers, remove, add, origins, dryRun } = bodyOf(call, ImportEdit)
+  const [service, peer] = target.split('@') as [string, string]
+  const list = isForAllPeers ? 'allPeers' : 'services'
+  let Diff: string[] = []
+  const edit = (stored: (name: string) => ImportedServices | undefined) => {
+    const entry = stored(peer)
+    // A withdrawal must not create an entry, which would refuse the calls that it does not list.
+    if (!entry && !add) return []
+    if (!entry && peer !== '*' && add!.callers.join() === hostService) refuseCuttingOff(peer, call.unfiltered)
+    let items = (entry?.[list] ?? []).flatMap(item => (remove && isSameName(item.name, service) ? withoutParts(item, remove) : item))
+    if (add) items = withImport(items, service, add)
+    if (origins) items = withOrigins(withOrigins(items, service, []), service, origins)
+    const next = { ...(entry ?? emptyImports(peer)), [list]: items }
+    Diff = importDiff(peer, entry, next)
+    return Diff.length > 0 ? [next] : []
+  }
+  await call.agent.configEntries.changeImports(edit, { isDryRun: dryRun })
+  // A repeated withdrawal changes nothing, but must still find out whether it is enforced.
+  const Access = dryRun ? undefined : await reportAccess(call, remove && { services: remove.callers })
+  return json({ Diff, Warnings: [], Access } satisfies ShareResult)
+}
+
+async function removeDenial(call: Call): Promise<Reply> {
+  const { service, caller, dryRun } = bodyOf(call, DenialRemoval)
+  const denied = callerOf(caller)
+  call.caller.demandAll(writePermissions({ kind: 'service-intentions', name: service }))
+  await call.agent.configEntries.changeShares(entries => {
+    const entry = entries.intentions(service)
+    const sources = entry?.sources.filter(each => !isCaller(each, denied) || each.action !== 'deny') ?? []
+    return entry && sources.length < entry.sources.length ? [{ ...entry, sources }] : []
+  }, dryRun)
+  return json({ Diff: [], Warnings: [] } satisfies ShareResult)
+}
+
+const writing = { needs: permission('mesh', 'write'), body: 'bytes', isBlocked: blockedWith('/v1/config') } as const
+
 export const appliedFileRoutes: Route[] = [
+  {
+    ...writing,
+    method: 'PUT',
+    path: applyPath,
+    what: 'applies the files that `isthmus apply` has read; each item also needs the permissions of its command',
+    bodyLimit: 16 * 1024 * 1024,
+    agentLocal: true,
+    isLongPoll: true,
+    handler: apply,
+  },
   {
     method: 'GET',
     path: appliedPath,
@@ -23,11 +114,25 @@ export const appliedFileRoutes: Route[] = [
     handler: async ({ agent }) => json(await agent.appliedFiles.list()),
   },
   {
+    ...writing,
     method: 'PUT',
     path: appliedPath,
-    needs: permission('mesh', 'write'),
-    what: 'records what the file of a host lists',
-    handler: write,
-    isBlocked: blockedWith('/v1/config'),
+    what: 'records what the files of a host list',
+    handler: async call => json(await call.agent.appliedFiles.write(bodyOf(call, AppliedEntry))),
+  },
+  {
+    method: 'GET',
+    path: openItemsPath,
+    needs: permissions(readsStatus),
+    what: 'returns the shares, imports and ports that are open, for the plan of `isthmus apply`',
+    handler: async call => json(await visibleItems(call)),
+  },
+  { ...writing, method: 'PUT', path: importEditPath, what: 'changes one import for `isthmus apply`', handler: editImport },
+  {
+    ...writing,
+    method: 'DELETE',
+    path: denialPath,
+    what: 'lets a caller that has left the files of `isthmus apply` fall under its wildcard; also needs intentions:write',
+    handler: removeDenial,
   },
 ]

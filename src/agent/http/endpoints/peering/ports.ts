@@ -121,7 +121,7 @@ async function demandBound(call: Call, port: Upstream): Promise<void> {
 }
 
 /** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */
-function refuseCuttingOff(peer: string, tables: Tables): void {
+export function refuseCuttingOff(peer: string, tables: Tables): void {
   const losing = importRowsOf(peer, tables).filter(
     row => row.Caller !== hostService && row.Consent !== 'refused' && !row.IsFromAllPeers && isShared(row),
   )

@@ -1,0 +1,96 @@
+/** Applies the file or directory of `isthmus up --apply` whenever it changes, and retries what has failed. */
+import { setTimeout as delay } from 'node:timers/promises'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { ListedFile } from '../../wire/apply.ts'
+import { applyFiles } from './apply-files.ts'
+import type { OwnApi } from './own-api.ts'
+import { readListing, versionOf } from './read-files.ts'
+
+/** The files are polled, because Kubernetes and editors replace them or their directory. */
+const pollMs = 1000
+const retryMs = { first: 2000, longest: 30_000 }
+
+export interface FollowerOptions {
+  api: OwnApi
+  node: string
+  /** Returns the path to follow at the moment, if any. */
+  path: () => string | undefined
+  logger: Logger
+}
+
+export class FileFollower {
+  readonly #options: FollowerOptions
+  readonly #stop = new AbortController()
+  readonly #polling: Promise<void>
+  /** The content of the files whose items were all applied. */
+  #applied = new Map<string, ListedFile>()
+  #last = { version: '', problems: '', waitMs: 0, retryAtMs: Infinity }
+  #run: { stop: AbortController; done: Promise<void> } | undefined
+
+  constructor(options: FollowerOptions) {
+    this.#options = options
+    this.#polling = this.#poll()
+  }
+
+  /** Resolves once a step in progress has ended. */
+  async close(): Promise<void> {
+    this.#stop.abort()
+    await this.#polling
+    await this.#stopRun()
+  }
+
+  async #poll(): Promise<void> {
+    let seen: string | undefined
+    const look = async () => {
+      const path = this.#options.path()
+      if (path === undefined) return this.#stopRun()
+      const [before, version] = [seen, await versionOf(path)]
+      seen = version
+      // A file that is still being written may lack the lines that limit a share.
+      if (version !== before || (version === this.#last.version && performance.now() < this.#last.retryAtMs)) return
+      // A withdrawal must not wait for the end of a long run.
+      await this.#stopRun()
+      const waitMs = version === this.#last.version ? Math.min(this.#last.waitMs * 1.5, retryMs.longest) : retryMs.first
+      this.#last = { ...this.#last, version, waitMs, retryAtMs: Infinity }
+      const stop = new AbortController()
+      this.#run = { stop, done: this.#apply(path, version, stop.signal) }
+    }
+    while (await delay(pollMs, true, { signal: this.#stop.signal }).catch(() => false))
+      await look().catch((error: unknown) =>
+        this.#options.logger.debug({ error: messageOf(error) }, 'cannot read the settings of this host; retrying'),
+      )
+  }
+
+  async #stopRun(): Promise<void> {
+    this.#run?.stop.abort()
+    await this.#run?.done
+    this.#run = undefined
+  }
+
+  /** Never rejects. */
+  async #apply(path: string, version: string, signal: AbortSignal): Promise<void> {
+    const problems = (await this.#applyOnce(path, version, signal).catch((error: unknown) => [messageOf(error)])).slice(0, 20).join(' ')
+    if (problems && problems !== this.#last.problems)
+      this.#options.logger.warn({ path, problems }, 'the file is not applied completely; retrying')
+    this.#last = { ...this.#last, problems, retryAtMs: problems || signal.aborted ? performance.now() + this.#last.waitMs : Infinity }
+  }
+
+  /** Returns the problems that a retry may solve. */
+  async #applyOnce(path: string, version: string, signal: AbortSignal): Promise<string[]> {
+    const { api, node, logger } = this.#options
+    const listing = await readListing(path)
+    if ((await versionOf(path)) !== version) return [`${path} has changed while it was read.`]
+    const unchanged = new Set(listing.files.flatMap(file => (isSameJson(file, this.#applied.get(file.path)) ? file.path : [])))
+    const { Diff, Warnings, Failures, Waiting, unfinishedFiles } = await applyFiles(api, listing, {
+      node,
+      signal,
+      unchanged,
+      isFollowed: true,
+    })
+    this.#applied = new Map(listing.files.filter(file => !unfinishedFiles.has(file.path)).map(file => [file.path, file]))
+    if (Diff.length > 0) logger.warn({ path, changes: Diff, warnings: Warnings }, 'the file has changed what is open')
+    return [...Failures, ...Waiting]
+  }
+}

@@ -1,0 +1,53 @@
+/**
+ * Calls this agent's HTTP API over a connection in memory. Each step of `apply` is thus authorized, audited and, on a client agent, relayed
+ * like a request of its caller.
+ */
+import { once } from 'node:events'
+import type { IncomingMessage, OutgoingHttpHeaders } from 'node:http'
+import type { Duplex } from 'node:stream'
+import { text } from 'node:stream/consumers'
+import { ownRequest } from '../../lib/dial/http-agent.ts'
+import { type ErrorCode, type ErrorReason, MeshError, errorHeader } from '../../lib/errors.ts'
+import type { Origin } from '../../lib/net/origin.ts'
+import { socketPair } from '../../lib/net/socket-pair.ts'
+import { claimHeaders } from '../../wire/audit.ts'
+
+/** `file` is named in the audit log. Throws a `MeshError` for an error status, with the code `unavailable` unless it is a refusal. */
+export type OwnApi = <Result>(method: string, path: string, body?: object, file?: string) => Promise<Result>
+
+export type ServeApi = (connection: Duplex, origin: Origin) => void
+
+/** Any other status leaves open whether the request has taken effect. */
+const refusals: Readonly<Record<number, ErrorCode>> = {
+  400: 'bad-request',
+  403: 'permission-denied',
+  404: 'not-found',
+  409: 'conflict',
+  413: 'too-large',
+}
+
+/** The operations have shorter limits of their own. This one covers a server that stops answering a relayed request. */
+const timeoutMs = 120_000
+
+export function ownApi(serve: ServeApi, caller: { token: string; origin: Origin; headers?: OutgoingHttpHeaders }): OwnApi {
+  return async <Result>(method: string, path: string, body?: object, file?: string) => {
+    const [ours, theirs] = socketPair()
+    serve(theirs, caller.origin)
+    const payload = body ? JSON.stringify(body) : ''
+    const headers = {
+      ...caller.headers,
+      ...claimHeaders({ claimedFile: file }),
+      ...(caller.token && { 'x-consul-token': caller.token }),
+      host: 'localhost',
+      'content-length': Buffer.byteLength(payload),
+    }
+    const request = ownRequest({ method, path, headers, createConnection: () => ours, timeout: timeoutMs })
+    request.on('timeout', () => request.destroy(new Error(`no answer within ${timeoutMs / 1000}s`))).on('error', () => {})
+    const [response] = (await once(request.end(payload), 'response')) as [IncomingMessage]
+    const [status, reply] = [response.statusCode!, await text(response)]
+    if (status === 200) return JSON.parse(reply) as Result
+    const isUnknown = status === 404 && reply.startsWith('Invalid URL path')
+    const message = isUnknown ? 'The servers run an earlier release. Upgrade them first.' : reply.trim()
+    throw new MeshError(refusals[status] ?? 'unavailable', message, { reason: response.headers[errorHeader.toLowerCase()] as ErrorReason })
+  }
+}

@@ -1,0 +1,76 @@
+/** The part of a plan (plan.ts) that concerns imports and their ports. Callers and hosts that no file has listed are left alone. */
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { hostService } from '../../mesh/catalog/single-host.ts'
+import { importTargets } from '../../mesh/records/applied-files.ts'
+import { hasImportTerms, recordedCallers, storedImport } from '../../mesh/records/open-items.ts'
+import type { Draft } from './draft.ts'
+import type { ImportItem } from './listed-items.ts'
+import { type Step, recordImport } from './steps.ts'
+
+export function planImports(draft: Draft): void {
+  const { applied, listed, situation } = draft
+  const listedHosts = new Set([...listed.imports.values()].flatMap(each => each.terms.hosts))
+  for (const target of importTargets(applied)) {
+    const { file, terms } = applied.imports[target] ?? {}
+    if (!draft.isUnlisted(target, file)) continue
+    const subject = `The withdrawal of the import of ${target}`
+    draft.depart(target, { file, isClosed: recordedCallers(applied, situation.open, target).closed.length > 0 })
+    // As after `unimport`, the hosts stay, because their calls would otherwise go to the addresses that DNS returns.
+    const remove = { callers: terms?.callers ?? [], hosts: terms?.hosts.filter(each => listedHosts.has(each)) ?? [] }
+    const edit = { isForAllPeers: terms?.isForAllPeers, remove, ...(terms?.origins.length && !terms.listen && { origins: [] }) }
+    const hasPort = target in applied.ports
+    if (hasPort) draft.add(subject, file, { kind: 'close-port', target, isListed: false })
+    if (!hasPort || remove.callers.length + remove.hosts.length > 0)
+      draft.add(subject, file, { kind: 'unimport', target, isListed: false, edit })
+  }
+  for (const item of listed.imports.values()) planImport(draft, item)
+}
+
+function planImport(draft: Draft, item: ImportItem): void {
+  const { applied, situation } = draft
+  const { open, node } = situation
+  const { target, file, terms } = item
+  const former = applied.imports[target]?.terms
+  if (former) applied.imports[target]!.file = file
+  const { all, closed } = recordedCallers(applied, open, target)
+  // Naming other callers does not make a revoked import new.
+  const isRevoked =
+    all.length > 0 ? closed.length === all.length : !storedImport(open, target, terms)?.callers.length && draft.hasMovedClosed(target, file)
+  const hasEnded = isRevoked || (terms.listen !== undefined && closed.includes(hostService))
+  const changesList = !hasEnded && former !== undefined && former.isForAllPeers !== terms.isForAllPeers
+  const needs = withdrawParts(draft, item, changesList)
+
+  const callers = terms.callers.filter(each => !closed.includes(each))
+  const isLeftAlone = situation.unchanged?.has(file) && isSameJson(former, terms)
+  if (hasEnded) return recordImport(applied, { ...item, terms: { ...terms, isForAllPeers: (former ?? terms).isForAllPeers } })
+  if (needs.length === 0 && (isLeftAlone || hasImportTerms(open, node, target, { ...terms, callers }))) return recordImport(applied, item)
+  const subject = `The ${terms.listen ? 'port for' : 'import of'} ${target}`
+  if (!draft.hasPeer(target, subject)) return
+  const origins = open.ports[target]?.find(each => each.node === node)?.origins ?? []
+  if (terms.listen && terms.origins.length > 0 && origins.some(each => !terms.origins.includes(each)))
+    needs.push(draft.add(subject, file, { kind: 'clear-origins', item }))
+  draft.add(subject, file, { kind: 'import', item, callers }, needs)
+}
+
+/** Withdraws what has left a listed import. Returns the steps that must succeed before the rest is stored. */
+function withdrawParts(draft: Draft, { target, file, terms }: ImportItem, changesList: boolean): Step[] {
+  const { applied, situation } = draft
+  const subject = `The withdrawal of a part of the import of ${target}`
+  const needs: Step[] = []
+  // A port that a command has closed stays in the record while its caller is listed, or that caller would count as new.
+  const closesPort = !terms.listen && (target in situation.open.ports || !terms.callers.includes(hostService))
+  if (target in applied.ports && closesPort) needs.push(draft.add(subject, file, { kind: 'close-port', target, isListed: true }))
+  const former = applied.imports[target]?.terms
+  if (!former) return needs
+  const kept = changesList ? [] : [...terms.callers, ...(terms.listen ? [hostService] : [])]
+  const remove = {
+    callers: former.callers.filter(each => !kept.includes(each)),
+    hosts: former.hosts.filter(each => !terms.hosts.includes(each)),
+  }
+  // The origins of a port belong to the port, and not to the import.
+  const losesOrigins = !former.listen && former.origins.length > 0 && (changesList || terms.listen !== undefined)
+  if (remove.callers.length + remove.hosts.length === 0 && !losesOrigins) return needs
+  const edit = { isForAllPeers: former.isForAllPeers, remove, ...(losesOrigins && { origins: [] }) }
+  const step = draft.add(subject, file, { kind: 'unimport', target, isListed: true, edit })
+  return changesList || losesOrigins ? [...needs, step] : needs
+}

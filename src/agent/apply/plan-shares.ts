@@ -1,0 +1,170 @@
+/** The part of a plan (plan.ts) that concerns apps and their shares. */
+import { groupBy } from '../../lib/collections/group-by.ts'
+import { isLoopbackHost } from '../../lib/net/address.ts'
+import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
+import { hostSource } from '../../mesh/catalog/source-address.ts'
+import { partsOfShareKey, peerOf, shareKey } from '../../mesh/records/applied-files.ts'
+import { hasTerms, isSameTerms } from '../../mesh/records/open-items.ts'
+import type { AppSettings } from '../../wire/apply.ts'
+import { type Draft, recordedApp } from './draft.ts'
+import type { AppItem, ShareItem } from './listed-items.ts'
+import { type ShareAction, type Step, recordShare } from './steps.ts'
+
+interface Withdrawal {
+  key: string
+  step: Step
+}
+
+export function planShares(draft: Draft): void {
+  const { applied, listed } = draft
+  settleLifetimes(draft)
+  const ended = endedShares(draft)
+  withdrawMembers(draft)
+  const withdrawals = groupBy(withdrawShares(draft), each => partsOfShareKey(each.key).app)
+  removeApps(draft, withdrawals)
+  for (const { name, file, flags, settings } of listed.apps.values()) {
+    if (settings.URL) applied.addresses[name] = { url: settings.URL, flags }
+    if (recordedApp(applied, name)) applied.apps[name]!.file = file
+  }
+  for (const item of ended) recordShare(applied, item)
+  const live = [...listed.shares.values()].filter(item => !ended.has(item) && draft.hasPeer(item.caller, `The share of ${item.app}`))
+  for (const [name, shares] of groupBy(live, each => each.app)) shareApp(draft, name, shares, withdrawals.get(name) ?? [])
+}
+
+/** Finds out whether an interrupted run has stored the `for` that it had recorded. */
+function settleLifetimes({ applied, situation }: Draft): void {
+  for (const [key, recorded] of Object.entries(applied.shares)) {
+    if (recorded.pending && recorded.pending.formerExpiry !== situation.open.shares[key]?.expiresAt) recorded.ttl = recorded.pending.ttl
+    delete recorded.pending
+  }
+}
+
+/** Finds the listed shares that were revoked or have expired. Naming another caller of a revoked partner does not make a share new. */
+function endedShares(draft: Draft): Set<ShareItem> {
+  const [recorded, open] = [draft.applied.shares, draft.situation.open.shares]
+  const pairOf = (key: string) => key.replace(/ .*@/, ' ')
+  const pairs = groupBy(Object.keys(recorded), pairOf)
+  const isClosed = (key: string) => !open[key]?.isOpen
+  const wasShared = ({ key, file }: ShareItem) =>
+    key in recorded || key in open || pairs.get(pairOf(key))?.every(isClosed) || draft.hasMovedClosed(key, file)
+  return new Set([...draft.listed.shares.values()].filter(item => isClosed(item.key) && wasShared(item)))
+}
+
+/** A member is exported to a peer, so it stays while any share with that peer lists it. */
+function withdrawMembers(draft: Draft): void {
+  const { applied, listed, situation } = draft
+  const listedMembers = (key: string) => {
+    const { file, members = [] } = applied.shares[key] ?? {}
+    return listed.shares.get(key)?.members ?? (draft.isUnlisted(key, file) ? [] : members)
+  }
+  const keys = [...listed.shares.keys(), ...Object.keys(applied.shares)]
+  const wanted = new Set(keys.flatMap(key => listedMembers(key).map(member => `${member}@${peerOf(key)}`)))
+  for (const [key, recorded] of Object.entries(applied.shares)) {
+    const isLeaving = (member: string) => !wanted.has(`${member}@${peerOf(key)}`) && situation.open.shares[key]?.members.includes(member)
+    recorded.members &&= recorded.members.filter(member => isLeaving(member) || listedMembers(key).includes(member))
+    for (const member of recorded.members?.filter(isLeaving) ?? [])
+      draft.add(`The withdrawal of ${member} from ${peerOf(key)}`, recorded.file, { kind: 'unshare-member', key, member })
+  }
+}
+
+function withdrawShares(draft: Draft): Withdrawal[] {
+  const { shares } = draft.applied
+  const unlisted = Object.keys(shares).filter(key => draft.isUnlisted(key, shares[key]!.file))
+  // Wildcards sort first. A caller that is withdrawn while one covers it gets a denial.
+  return unlisted.sort().map(key => {
+    const [{ app, caller }, { file, ttl }] = [partsOfShareKey(key), shares[key]!]
+    const { isOpen = false, expiresAt } = draft.situation.open.shares[key] ?? {}
+    draft.depart(key, { file, isClosed: !isOpen, ttl, expiresAt })
+    return { key, step: draft.add(`The withdrawal of ${app} from ${caller}`, file, { kind: 'unshare', key }) }
+  })
+}
+
+function removeApps(draft: Draft, withdrawals: ReadonlyMap<string, Withdrawal[]>): void {
+  const { apps, addresses, shares } = draft.applied
+  const inUse = new Set(Object.entries(shares).flatMap(([key, { file }]) => (draft.isUnlisted(key, file) ? [] : partsOfShareKey(key).app)))
+  for (const name of Object.keys(addresses)) if (!inUse.has(name) && !draft.listed.keys.has(name)) delete addresses[name]
+  for (const [name, { file }] of Object.entries(apps)) {
+    if (inUse.has(name) || !draft.isUnlisted(name, file)) continue
+    const needs = withdrawals.get(name)?.map(each => each.step)
+    draft.add(`The removal of the app ${name}`, file, { kind: 'remove-app', name, isRegistered: urlOf(draft, name) !== undefined }, needs)
+  }
+}
+
+function shareApp(draft: Draft, name: string, shares: ShareItem[], withdrawals: Withdrawal[]): void {
+  const [app, former, url] = [draft.listed.apps.get(name), recordedApp(draft.applied, name), urlOf(draft, name)]
+  const changesApp = app !== undefined && (former?.digest !== app.digest || (app.settings.URL ?? url) !== url)
+  const actions = shares.filter(item => needsStep(draft, item, changesApp)).map(item => actionOf(draft, item))
+  const steps = new Map<string, Step>()
+  if (changesApp) {
+    // The address changes in one transaction with one share. Another one would meet the new app on its former terms.
+    const edited = actions.filter(each => each.isOpen)
+    const moves = app.settings.URL !== undefined && url !== undefined && (former !== undefined || url !== app.settings.URL)
+    if (moves && edited.length > 1)
+      return void draft.applied.failures.push(
+        `The app ${name} is not applied: its address cannot change together with several of its shares. Change the shares first, and then the address.`,
+      )
+    const first = edited[0] ?? actions[0] ?? actionOf(draft, shares[0]!)
+    const action = { ...first, app: { item: app, fields: withResets(app, former?.keys ?? []) } }
+    const needs = moves ? withdrawals.map(each => each.step) : []
+    steps.set(first.item.key, draft.add(`The app ${name}`, app.file, action, needs))
+  }
+  const ofApp = [...steps.values()]
+  for (const action of actions) {
+    const { key, caller, file } = action.item
+    if (!steps.has(key)) steps.set(key, draft.add(`The share of ${name} with ${caller}`, file, action, ofApp))
+  }
+  // A caller that has left the files falls under a listed wildcard, once that has its terms.
+  const { shares: open } = draft.situation.open
+  const byKey = new Map(shares.map(each => [each.key, each]))
+  for (const { key, step } of withdrawals.filter(each => open[each.key]?.isOpen)) {
+    const wildcard = byKey.get(shareKey(name, `*@${peerOf(key)}`))
+    const update = wildcard && steps.get(wildcard.key)
+    if (wildcard && (update || hasTerms(open[wildcard.key]!, wildcard.terms, wildcard.ttl)))
+      draft.add(step.subject, step.file, { kind: 'remove-denial', key }, update ? [step, update] : [step])
+  }
+}
+
+/** Records the share if it needs no step. With `isExact`, the terms of a command are discarded even if the file has not changed. */
+function needsStep({ applied, situation }: Draft, item: ShareItem, isExact: boolean): boolean {
+  const { key, terms, ttl, file, members } = item
+  const [recorded, share] = [applied.shares[key], situation.open.shares[key]]
+  if (recorded) recorded.file = file
+  if (!share?.isOpen || recorded?.ttl !== ttl || members.some(each => !recorded?.members?.includes(each))) return true
+  const isLeftAlone = !isExact && situation.unchanged?.has(file) && isSameTerms(recorded?.terms, terms)
+  if (!isLeftAlone && !hasTerms(share, terms, ttl)) return true
+  recordShare(applied, item)
+  return false
+}
+
+function actionOf(draft: Draft, item: ShareItem): ShareAction {
+  const { key, ttl, file } = item
+  const recorded = draft.applied.shares[key]
+  const { isOpen = false, expiresAt } = draft.situation.open.shares[key] ?? {}
+  const action = {
+    kind: 'share',
+    item,
+    isOpen,
+    formerExpiry: expiresAt,
+    members: item.members.filter(each => !recorded?.members?.includes(each)),
+  } as const
+  if (ttl !== undefined && recorded?.ttl === ttl && expiresAt) return { ...action, expiry: 'as stored' }
+  const moved = isOpen ? undefined : draft.movedFrom(key, file)
+  return { ...action, expiry: ttl !== undefined && moved?.ttl === ttl && moved.expiresAt ? { at: moved.expiresAt } : 'as listed' }
+}
+
+/** Returns the address of an app on this host. */
+function urlOf({ situation: { open, node } }: Draft, name: string): string | undefined {
+  return open.apps.find(each => each.name === name && each.node === node)?.url
+}
+
+/** The operation keeps an omitted setting, so one that has left the file is set to its default. */
+function withResets({ settings }: AppItem, formerKeys: readonly string[]): AppSettings {
+  const { site = '', host = '' } = settings.URL ? parseAppUrl(settings.URL) : {}
+  return {
+    ...settings,
+    ServerName: settings.ServerName ?? (formerKeys.includes('ServerName') ? '' : undefined),
+    HostHeader: settings.HostHeader ?? (formerKeys.includes('HostHeader') ? site : undefined),
+    ForwardCerts: settings.ForwardCerts ?? (formerKeys.includes('ForwardCerts') ? false : undefined),
+    SourceAddress: settings.SourceAddress ?? (formerKeys.includes('SourceAddress') && isLoopbackHost(host) ? hostSource : undefined),
+  }
+}

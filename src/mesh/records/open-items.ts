@@ -1,0 +1,77 @@
+/** What is open in a cluster, in the terms of `isthmus apply`, and how that compares with an item of a file. */
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { hostService } from '../catalog/single-host.ts'
+import type { ImportedService } from '../config/imported-services.ts'
+import { type Quota, burstOf } from '../config/quotas.ts'
+import type { Applied, ImportTerms, RequestTerms } from './applied-files.ts'
+
+export interface OpenShare {
+  /** False if the share has expired, is denied, or is not exported. */
+  isOpen: boolean
+  isDenied: boolean
+  /** Absent if a file cannot express the share's rules. */
+  terms: RequestTerms | undefined
+  expiresAt: string | undefined
+  /** The members of the service that are exported to the caller's peer. */
+  members: string[]
+}
+
+export interface OpenPort {
+  node: string
+  /** As `ADDRESS:PORT`. */
+  listen: string
+  origins: string[]
+}
+
+/** This is sent as JSON. */
+export interface OpenItems {
+  peers: { name: string; isKubernetes: boolean }[]
+  apps: { name: string; node: string; url: string }[]
+  /** By `shareKey`. */
+  shares: Record<string, OpenShare>
+  /** By `SERVICE@PEER`: the items of the imported-services entries. */
+  imports: Record<string, ImportedService>
+  /** By `SERVICE@*`: the imports from all peers. */
+  allPeers: Record<string, ImportedService>
+  /** By `SERVICE@PEER`: the ports of all hosts that the imports allow to call. */
+  ports: Record<string, OpenPort[]>
+}
+
+const limitsOf = (quota: Quota) => [quota.requestsPerSecond ?? 0, burstOf(quota), quota.maxConcurrentRequests ?? 0]
+const isSameSet = (a: readonly string[], b: readonly string[]) => isSameJson([...new Set(a)].sort(), [...new Set(b)].sort())
+
+export function isSameTerms(a: RequestTerms | undefined, b: RequestTerms): boolean {
+  return (
+    a !== undefined && isSameSet(a.paths, b.paths) && isSameSet(a.methods, b.methods) && isSameJson(limitsOf(a.limits), limitsOf(b.limits))
+  )
+}
+
+/** The time of the expiry is not compared, because a command may renew a share. */
+export function hasTerms(share: OpenShare, terms: RequestTerms, ttl: string | undefined): boolean {
+  return isSameTerms(share.terms, terms) && (ttl === undefined) === (share.expiresAt === undefined)
+}
+
+export function storedImport(open: OpenItems, target: string, { isForAllPeers }: ImportTerms): ImportedService | undefined {
+  return (isForAllPeers ? open.allPeers : open.imports)[target]
+}
+
+/** Returns the recorded callers of an import, and those of them that were revoked. A port stands for the caller `host`. */
+export function recordedCallers({ ports, imports }: Applied, open: OpenItems, target: string): { all: string[]; closed: string[] } {
+  const terms = imports[target]?.terms
+  const stored = (terms && storedImport(open, target, terms)?.callers) ?? []
+  const all = [...new Set([...(terms?.callers ?? []), ...(target in ports ? [hostService] : [])])]
+  return { all, closed: all.filter(each => (each === hostService && target in ports ? !open.ports[target] : !stored.includes(each))) }
+}
+
+/** True if all listed parts of an import are in effect on `node`. Further callers and hosts are not the file's concern. */
+export function hasImportTerms(open: OpenItems, node: string, target: string, terms: ImportTerms): boolean {
+  const { callers = [], hosts = [], allowedOrigins = [] } = storedImport(open, target, terms) ?? {}
+  if (!terms.callers.every(each => callers.includes(each)) || !terms.hosts.every(each => hosts.includes(each))) return false
+  if (terms.listen === undefined) return isSameSet(allowedOrigins, terms.origins)
+  const port = open.ports[target]?.find(each => each.node === node)
+  return (
+    port !== undefined &&
+    [port.listen, port.listen.replace(/\d+$/, 'auto')].includes(terms.listen) &&
+    isSameSet(port.origins, terms.origins)
+  )
+}

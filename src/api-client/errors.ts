@@ -12,8 +12,10 @@ export interface Dialled {
   authority: string | undefined
 }
 
-const nothingAnswers = 'Nothing answers at'
+const absentCodes = /^(?:ECONNREFUSED|ENOENT|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|ETIMEDOUT)$/
 const verbs: Record<string, string> = { GET: 'Get', PUT: 'Put', POST: 'Post', DELETE: 'Delete' }
+
+class AbsentAgentError extends UserError {}
 
 export function unreachable(method: string, url: string, dialled: Dialled, error: unknown): UserError {
   const code = (error as NodeJS.ErrnoException).code ?? (error as { errors?: NodeJS.ErrnoException[] }).errors?.[0]?.code ?? ''
@@ -21,12 +23,12 @@ export function unreachable(method: string, url: string, dialled: Dialled, error
     cause: dialProblem(code, dialled.shown, error),
     next: nextStep(code, dialled.shown),
   }
-  return new UserError(`${verbs[method] ?? method} "${url}": ${cause}\n${next}`, 1, { cause: error })
+  return new (absentCodes.test(code) ? AbsentAgentError : UserError)(`${verbs[method] ?? method} "${url}": ${cause}\n${next}`, 1, { cause: error })
 }
 
 /** True if the error, or one that it wraps, says that no agent is at the address. */
 export function isNothingAnswers(error: unknown): boolean {
-  return messageOf(error).includes(`\n${nothingAnswers} `)
+  return error instanceof AbsentAgentError || (error instanceof Error && isNothingAnswers(error.cause))
 }
 
 /** True if the error or one of its causes says that the agent's certificate is expired or not yet valid. Correcting a clock may fix that. */
@@ -110,8 +112,8 @@ function tlsProblem(code: string, error: unknown, { shown, authority }: Dialled)
 }
 
 function nextStep(code: string, shown: string): string {
-  if (/^(?:ECONNREFUSED|ENOENT|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|ETIMEDOUT)$/.test(code)) {
-    return `${nothingAnswers} ${shown}. Start an agent (isthmus up, isthmus agent, or isthmus dev to try things out), or set its address with --http-addr or ISTHMUS_HTTP_ADDR.`
+  if (absentCodes.test(code)) {
+    return `Nothing answers at ${shown}. Start an agent (isthmus up, isthmus agent, or isthmus dev to try things out), or set its address with --http-addr or ISTHMUS_HTTP_ADDR.`
   }
   if (/^(?:ECONNRESET|ECONNABORTED|EPIPE)$/.test(code)) {
     return `${shown} closed the connection before the response was complete. If its agent is restarting, try again in a moment; if this happens each time, check that --http-addr is the HTTP address of an agent, and check its log.`

@@ -31,6 +31,7 @@ export type ErrorReason =
   | 'already-bootstrapped'
   | 'node-missing'
   | 'needs-http'
+  | 'mixed-protocols'
   | 'malformed-token'
   | 'peering-token-refused'
 

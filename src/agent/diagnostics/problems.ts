@@ -281,13 +281,9 @@ function* ofUpstreams(
     if (share > problemLimits.errorFraction) {
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`
       const { target, explained } = known
-      const cause = isByProxy(each, known)
-        ? withCause(`${text}${at(target)}`, explained ?? explainCutOff(known, cutOff) ?? explainFailures(known, target ?? owner))
-        : { text: `${text}${at(only)}.` }
-      const shared =
-        isByProxy(each, known) && known.reason !== 'timeout' && (target?.peer ?? peer) !== ''
-          ? cause.text.slice(cause.text.indexOf(': ') + 2)
-          : undefined
+      const found = isByProxy(each, known) ? (explained ?? explainCutOff(known, cutOff) ?? explainFailures(known, target ?? owner)) : undefined
+      const cause = found ? withCause(`${text}${at(target)}`, found) : { text: `${text}${at(only)}.` }
+      const shared = found && known.reason !== 'timeout' && (target?.peer ?? peer) !== '' ? `${found.cause}.` : undefined
       yield {
         ...calls,
         ...(shared && { cause: shared }),

@@ -86,7 +86,7 @@ export function commitAppShare(
 
 /** The validation of config entries uses Consul's wording, which names no flag. */
 function withProtocolAdvice(error: unknown): never {
-  if (!(error instanceof MeshError) || error.code !== 'invalid' || !error.message.includes('protocol')) throw error
+  if (!(error instanceof MeshError) || (error.reason !== 'needs-http' && error.reason !== 'mixed-protocols')) throw error
   throw new MeshError(
     'bad-request',
     `Nothing was changed: ${error.message}. Keep the app's scheme, or first remove the routes and the --path and --method limits that need it.`,

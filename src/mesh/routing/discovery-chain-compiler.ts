@@ -2,6 +2,7 @@
  * Compiles the config entries of a service into a discovery chain, as Consul does: router, nested splitters, and resolvers with redirects, default
  * subsets and failovers. Contradictory entries give an error text, not an exception. Cycles and chains beyond the limits are refused.
  */
+import type { ErrorReason } from '../../lib/errors.ts'
 import { chainProtocol } from '../config/protocol.ts'
 import { failoverTargets, mergedSplit, applyRedirect, type Target } from './chain-steps.ts'
 import { customizationHash, type Customization } from './customization-hash.ts'
@@ -44,7 +45,7 @@ export interface ChainRequest {
   overrides?: ChainOverrides | undefined
 }
 
-export type CompiledChain = { ok: true; chain: DiscoveryChain } | { ok: false; problem: string }
+export type CompiledChain = { ok: true; chain: DiscoveryChain } | { ok: false; problem: string; reason?: ErrorReason }
 
 export const chainLimits = {
   maxNodes: 2048,
@@ -58,13 +59,20 @@ export function compileChain(request: ChainRequest, entries: ChainEntries): Comp
   try {
     return { ok: true, chain: new ChainCompiler(request, entries).compile() }
   } catch (error) {
-    if (error instanceof InvalidChain) return { ok: false, problem: error.message }
+    if (error instanceof InvalidChain) return { ok: false, problem: error.message, ...(error.reason && { reason: error.reason }) }
     throw error
   }
 }
 
 /** Thrown if the entries contradict each other or exceed a limit. It never leaves this file. */
-class InvalidChain extends Error {}
+class InvalidChain extends Error {
+  readonly reason: ErrorReason | undefined
+
+  constructor(message: string, reason?: ErrorReason) {
+    super(message)
+    this.reason = reason
+  }
+}
 
 type CompiledSplit = NonNullable<ChainNode['splits']>[number]
 
@@ -160,6 +168,7 @@ class ChainCompiler {
     if (this.#needsHttp && !httpLike.has(this.#protocol)) {
       throw new InvalidChain(
         `discovery chain ${JSON.stringify(service)} uses a protocol ${JSON.stringify(this.#protocol)} that does not permit advanced routing or splitting behavior`,
+        'needs-http',
       )
     }
     const wanted = (overrides?.overrideProtocol ?? '').toLowerCase()
@@ -332,7 +341,7 @@ class ChainCompiler {
     if (this.#protocol === '') this.#protocol = protocol
     else if (this.#protocol !== protocol) {
       const [chain, one, has, not] = [this.#request.service, service, protocol, this.#protocol].map(each => JSON.stringify(each))
-      throw new InvalidChain(`discovery chain ${chain} uses inconsistent protocols; service ${one} has ${has} which is not ${not}`)
+      throw new InvalidChain(`discovery chain ${chain} uses inconsistent protocols; service ${one} has ${has} which is not ${not}`, 'mixed-protocols')
     }
   }
 

@@ -2,6 +2,7 @@
  * Compiles discovery chains from the config entries in the in-memory tables, and returns the topics (change notifications) that each chain
  * depends on. Also checks whether all affected chains stay valid when an entry is written or deleted.
  */
+import { MeshError } from '../../../lib/errors.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../mesh/config/config-entry.ts'
 import { NameIndex } from '../../../mesh/names/name-index.ts'
 import { compileChain, type ChainEntries, type ChainRequest, type CompiledChain } from '../../../mesh/routing/discovery-chain-compiler.ts'
@@ -110,20 +111,16 @@ export function concernsChains(kind: ConfigEntryKind): boolean {
   return graphKinds.has(kind)
 }
 
-/**
- * Explains why an entry must not be written or deleted; undefined if all affected chains stay valid. `together` lists the changes that are
- * written in the same transaction.
- */
-export function chainProblem(tables: Tables, datacenter: string, change: Change, together: readonly Change[] = []): string | undefined {
+/** Throws unless all affected chains stay valid. `together` lists the changes that are written in the same transaction. */
+export function demandValidChains(tables: Tables, datacenter: string, change: Change, together: readonly Change[] = []): void {
   const exported = exportedNames(tables, change)
   const entries = new TableEntries(tables, [change, ...together])
   for (const service of concerned(tables, change, exported)) {
     const compiled = compileChain({ service, datacenter, trustDomain: '' }, entries)
-    if (!compiled.ok) return compiled.problem
+    if (!compiled.ok) throw new MeshError('invalid', compiled.problem, { reason: compiled.reason })
     const crossing = exported.has(nameKey(service)) ? crossingOf(compiled.chain) : undefined
-    if (crossing !== undefined) return `peer exported service ${JSON.stringify(service)} contains cross-${crossing}`
+    if (crossing !== undefined) throw new MeshError('invalid', `peer exported service ${JSON.stringify(service)} contains cross-${crossing}`)
   }
-  return undefined
 }
 
 /** Names that are exported to a peer, in lower case. */

@@ -21,7 +21,7 @@ import { isSameName } from '../../../mesh/names/service-name.ts'
 import { importsFormat } from '../open-store.ts'
 import { storeLimits, type Compare, type Op, type Store } from '../../store/store.ts'
 import type { Alongside } from '../pending-changes.ts'
-import { beginsChain, chainProblem, concernsChains } from './chains.ts'
+import { beginsChain, demandValidChains, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
 import { commit, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from '../commit.ts'
 import { providersOfEntry } from '../../../mesh/edge/edge-tokens.ts'
@@ -345,8 +345,7 @@ export class ConfigEntries {
     if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
     if (next?.kind === 'mesh' || (kind === 'file-system-certificate' && !next)) return this.#checkGuestCertificate(name, next)
     if (kind === 'jwt-provider' && next === undefined) this.#refuseInUse(name)
-    const problem = concernsChains(kind) ? chainProblem(this.#tables, this.#datacenter, { kind, name, entry: next }, together) : undefined
-    if (problem !== undefined) throw new MeshError('invalid', problem)
+    if (concernsChains(kind)) demandValidChains(this.#tables, this.#datacenter, { kind, name, entry: next }, together)
     if (kind !== 'service-defaults' && kind !== 'proxy-defaults') return []
     const compare: Compare[] = []
     if (next?.kind === kind && next.mutualTlsMode === 'permissive') {

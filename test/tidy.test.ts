@@ -47,7 +47,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/catalog',
-    src: [...everyMesh, 'src/agent/store', 'src/agent/audit/actor.ts'],
+    src: [...everyMesh, 'src/agent/store'],
     packages: ['node:*', 'zod'],
     why: 'tables and writes over the store',
   },
@@ -89,7 +89,6 @@ const table: Row[] = [
       'src/wire/key-refresher.ts',
       'src/agent/store',
       'src/agent/catalog',
-      'src/agent/audit/actor.ts',
       'src/agent/audit/redact.ts',
     ],
     packages: ['node:*', 'zod'],
@@ -109,7 +108,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/ca',
-    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog', 'src/agent/audit/actor.ts'],
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog'],
     packages: ['node:*', 'node-forge', 'zod'],
     why: 'identity',
   },
@@ -122,20 +121,19 @@ const table: Row[] = [
       'src/agent/catalog',
       'src/agent/ca',
       'src/agent/servers',
-      'src/agent/audit/actor.ts',
     ],
     packages: ['node:*', '@grpc/grpc-js', '@bufbuild/protobuf', 'lru-cache', 'zod'],
     why: 'what clusters tell each other',
   },
   {
     at: 'src/agent/sharing',
-    src: [...everyMesh, 'src/wire', 'src/agent/catalog', 'src/agent/audit/actor.ts'],
+    src: [...everyMesh, 'src/wire', 'src/agent/catalog'],
     packages: ['zod'],
     why: 'lists, revokes and expires shares, and compares access; knows no HTTP',
   },
   {
     at: 'src/agent/apps',
-    src: [...everyMesh, 'src/wire', 'src/agent/local', 'src/agent/acl', 'src/agent/sharing/apps.ts', 'src/agent/audit/actor.ts'],
+    src: [...everyMesh, 'src/wire', 'src/agent/local', 'src/agent/acl', 'src/agent/sharing/apps.ts'],
     packages: ['node:*'],
     why: 'the apps and imported ports of this host; knows no HTTP',
   },
@@ -224,7 +222,6 @@ const table: Row[] = [
     at: 'src/agent/members',
     src: [
       ...everyMesh,
-      'src/agent/audit/actor.ts',
       'src/wire',
       'src/agent/store',
       'src/agent/catalog',
@@ -245,7 +242,6 @@ const table: Row[] = [
       'src/agent/acl',
       'src/agent/local',
       'src/agent/dns',
-      'src/agent/audit/actor.ts',
     ],
     packages: ['node:*', 'lru-cache', 'zod'],
     why: 'an agent on another host: what it asks its servers for',
@@ -405,6 +401,8 @@ t.test('each folder imports only what its row in the table allows', t => {
 const layers = {
   'src/mesh':
     'names filter config match catalog routing sharing acl peering snapshot records balance authorization plan edge validation envoy explain access',
+  'src/agent':
+    'lib store catalog audit backup kv local servers agentless acl ca config tls dns peering members sharing snapshots traffic apps diagnostics observed apply notify grpc xds client http self telemetry data cluster partitions listeners .',
   'src/proxy':
     'link keys io mux sockets http1 telemetry http2 identity upstream control quotas outbound inbound terminating gateway edge by-name capture . shared',
 }

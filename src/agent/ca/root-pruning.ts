@@ -2,7 +2,7 @@
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { actingAs } from '../audit/actor.ts'
+import { actingAs } from '../lib/actor.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Store } from '../store/store.ts'
 import { deleteRoot, putLedger, readLedger, readRoots } from './ca-records.ts'

@@ -6,7 +6,7 @@
 import type { X509Certificate } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
-import { actingAs } from '../audit/actor.ts'
+import { actingAs } from '../lib/actor.ts'
 import { readLedger } from '../ca/ca-records.ts'
 import { putRecord, unchanged } from '../catalog/commit.ts'
 import { readGeneration } from '../catalog/generation.ts'

@@ -3,7 +3,7 @@
  * it was computed from, written together with the secrets.
  */
 import type { StoredPeering, TrustBundle } from '../../mesh/peering/peering.ts'
-import { actingAs } from '../audit/actor.ts'
+import { actingAs } from '../lib/actor.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Tables } from '../catalog/tables/tables.ts'

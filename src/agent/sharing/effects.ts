@@ -3,7 +3,7 @@
  * peers and names that a change can affect, and compares their access in time slices. Call it after the commit, so that it delays no change.
  */
 import { runInSlices } from '../../lib/time/slices.ts'
-import type { CommittedChange } from '../audit/actor.ts'
+import type { CommittedChange } from '../lib/actor.ts'
 import { namesLeadingTo } from '../catalog/entries/chains.ts'
 import { isTerminating } from '../catalog/entries/linked-services.ts'
 import { withAffectedPeers } from '../catalog/tables/peer-topics.ts'

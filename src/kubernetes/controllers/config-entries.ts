@@ -3,7 +3,7 @@
  * last valid entry stays. An entry is deleted only when complete lists from the API server show that its resource is gone. `isthmus share`
  * and `isthmus import` also write some kinds of entry. In those, a resource owns only its own items, not the whole entry (entry-parts.ts).
  */
-import { currentActor, refineActor } from '../../agent/audit/actor.ts'
+import { currentActor, refineActor } from '../../agent/lib/actor.ts'
 import { warningsForWrite } from '../../agent/http/endpoints/config/write-warnings.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'

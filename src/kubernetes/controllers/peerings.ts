@@ -3,7 +3,7 @@
  * acceptor writes its peering token to a Secret, and a dialer reads the token from one. Each token is generated and redeemed once.
  */
 import { hash } from 'node:crypto'
-import type { CommittedChange } from '../../agent/audit/actor.ts'
+import type { CommittedChange } from '../../agent/lib/actor.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { peeringTokenIn } from '../../wire/invitation.ts'
 import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts'

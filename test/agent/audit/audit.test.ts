@@ -1,6 +1,6 @@
 // The audit log of one server: what is recorded and for whom, secrets, limits, partitions and restores.
 import t, { type Test } from 'tap'
-import { actingAs, currentActor } from '../../../src/agent/audit/actor.ts'
+import { actingAs, currentActor } from '../../../src/agent/lib/actor.ts'
 import { auditLimits } from '../../../src/agent/audit/audit-writer.ts'
 import { putRecord } from '../../../src/agent/catalog/commit.ts'
 import { keys } from '../../../src/agent/catalog/keys.ts'

@@ -4,7 +4,7 @@
  */
 import { wireAgent } from '../../../src/agent/server-agent.ts'
 import { type AgentConfig, loadConfig } from '../../../src/agent/config/load.ts'
-import { httpOptions } from '../../../src/agent/http-api.ts'
+import { httpOptions } from '../../../src/agent/listeners/http-api.ts'
 import type { ServerParts } from '../../../src/agent/http/parts.ts'
 import { type HttpServer, type HttpServerOptions, startHttpServer } from '../../../src/agent/http/server.ts'
 import type { Store } from '../../../src/agent/store/store.ts'

@@ -2,7 +2,7 @@
 import { wireAgent, type WiredAgent } from '../../../src/agent/server-agent.ts'
 import { loadConfig } from '../../../src/agent/config/load.ts'
 import type { AgentSettings } from '../../../src/agent/config/schema.ts'
-import { httpOptions } from '../../../src/agent/http-api.ts'
+import { httpOptions } from '../../../src/agent/listeners/http-api.ts'
 import { startHttpServer } from '../../../src/agent/http/server.ts'
 import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
 import type { Migration } from '../../../src/agent/store/migration.ts'

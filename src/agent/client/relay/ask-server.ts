@@ -6,7 +6,7 @@ import { type ErrorCode, MeshError, messageOf } from '../../../lib/errors.ts'
 import { PendingChange } from '../../../mesh/catalog/managed-service.ts'
 import { claimHeaders } from '../../../wire/audit.ts'
 import { nodeApi } from '../../../wire/node-link.ts'
-import { currentActor } from '../../audit/actor.ts'
+import { currentActor } from '../../lib/actor.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import type { Relay } from './relay.ts'
 

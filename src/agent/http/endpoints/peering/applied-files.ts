@@ -12,7 +12,7 @@ import { ApplyRequest, DenialRemoval, ImportEdit, applyPath, denialPath, importE
 import { claimHeaders } from '../../../../wire/audit.ts'
 import type { ShareResult } from '../../../../wire/shares.ts'
 import { ownApi } from '../../../apply/own-api.ts'
-import { currentActor } from '../../../audit/actor.ts'
+import { currentActor } from '../../../lib/actor.ts'
 import { openItems } from '../../../sharing/open-items.ts'
 import { callerOf } from '../../../sharing/share-request.ts'
 import { reportAccess } from '../../access/report.ts'

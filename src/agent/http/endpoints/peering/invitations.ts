@@ -19,7 +19,7 @@ import {
 } from '../../../../wire/invitation.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
 import { copiesPath } from '../../../../wire/peer-keys.ts'
-import { currentActor } from '../../../audit/actor.ts'
+import { currentActor } from '../../../lib/actor.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'

@@ -15,7 +15,7 @@ import {
 import { resumeAdvice, suspensionText, type Suspension } from '../../../../mesh/sharing/suspension.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult } from '../../../../wire/shares.ts'
-import { refineActor } from '../../../audit/actor.ts'
+import { refineActor } from '../../../lib/actor.ts'
 import type { ShareChange } from '../../../catalog/entries/config-entries.ts'
 import { appRows, commitAppShare } from '../../../sharing/apps.ts'
 import { reportAccess } from '../../access/report.ts'

@@ -5,14 +5,14 @@
 import { X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Clock } from '../lib/clock.ts'
-import { MeshError, messageOf } from '../lib/errors.ts'
-import type { Logger } from '../lib/log.ts'
-import { catalogFloors } from './catalog/floors.ts'
-import type { EtcdSettings } from './config/store-settings.ts'
-import { isFinal } from './store/etcd/errors.ts'
-import { openEtcdStore } from './store/etcd/etcd-store.ts'
-import type { Store } from './store/store.ts'
+import type { Clock } from '../../lib/clock.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { catalogFloors } from '../catalog/floors.ts'
+import type { EtcdSettings } from '../config/store-settings.ts'
+import { isFinal } from '../store/etcd/errors.ts'
+import { openEtcdStore } from '../store/etcd/etcd-store.ts'
+import type { Store } from '../store/store.ts'
 
 export interface EngineOptions {
   logger: Logger

@@ -6,19 +6,18 @@ import { randomUUID } from 'node:crypto'
 import { chmodSync, existsSync, readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join, dirname } from 'node:path'
-import type { AgentAddress } from '../lib/net/agent-address.ts'
-import type { Closing } from '../lib/closing.ts'
-import { messageOf } from '../lib/errors.ts'
-import type { Logger } from '../lib/log.ts'
-import { openOwnAgentFolder, systemAgentHome } from '../lib/host/own-agents.ts'
-import { createFiles, replaceFile } from '../lib/host/replace-file.ts'
-import { shellWord } from '../lib/text/shell-word.ts'
-import type { AclSettings } from '../mesh/acl/settings.ts'
-import { isHostOfUp } from '../mesh/catalog/single-host.ts'
-import type { AclTables } from './acl/acl-tables.ts'
-import type { ListenerAuthority } from './client/link/node-authority.ts'
-import type { AgentConfig } from './config/load.ts'
-import type { HttpApi } from './http-api.ts'
+import type { AgentAddress } from '../../lib/net/agent-address.ts'
+import type { Closing } from '../../lib/closing.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { openOwnAgentFolder, systemAgentHome } from '../../lib/host/own-agents.ts'
+import { createFiles, replaceFile } from '../../lib/host/replace-file.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
+import type { AclSettings } from '../../mesh/acl/settings.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
+import type { AclTables } from '../acl/acl-tables.ts'
+import type { ListenerAuthority } from '../client/link/node-authority.ts'
+import type { AgentConfig } from '../config/load.ts'
 
 const tokenFileName = 'management-token'
 
@@ -68,7 +67,7 @@ function keptToken(dataDir: string | undefined, { records, logger }: TokenContex
 
 interface Parts {
   ca: ListenerAuthority
-  api: Pick<HttpApi, 'httpUrl' | 'httpsUrl'>
+  api: { httpUrl: string; httpsUrl: string | undefined }
   managementToken: string | undefined
   logger: Logger
   home: string | undefined

@@ -4,14 +4,14 @@
  */
 import { setMaxListeners } from 'node:events'
 import { request as sendRequest, type IncomingMessage } from 'node:http'
-import { hostPort } from '../lib/net/address.ts'
-import { ChangeSignal } from './lib/change-signal.ts'
-import type { Clock } from '../lib/clock.ts'
-import { messageOf, MeshError } from '../lib/errors.ts'
-import type { Logger } from '../lib/log.ts'
-import { serverApi } from '../wire/server-link.ts'
-import type { Tables } from './catalog/tables/tables.ts'
-import { forwarded, hasToken } from './client/relay/relay.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import { ChangeSignal } from '../lib/change-signal.ts'
+import type { Clock } from '../../lib/clock.ts'
+import { messageOf, MeshError } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import { serverApi } from '../../wire/server-link.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+import { forwarded, hasToken } from '../client/relay/relay.ts'
 import {
   askedNodeHeader,
   fromHeader,
@@ -20,12 +20,12 @@ import {
   type OtherServers,
   type PassedOn,
   type Readable,
-} from './http/other-servers.ts'
-import type { Reply } from './http/reply.ts'
+} from '../http/other-servers.ts'
+import type { Reply } from '../http/reply.ts'
 import type { ServerLink, ServerLinks } from './server-links.ts'
-import { serversTopic, type ServerRecord } from './servers/server-table.ts'
-import type { Servers } from './servers/servers.ts'
-import { sharedLeaseMs } from './store/leader-election.ts'
+import { serversTopic, type ServerRecord } from '../servers/server-table.ts'
+import type { Servers } from '../servers/servers.ts'
+import { sharedLeaseMs } from '../store/leader-election.ts'
 
 export interface ServerRelayOptions {
   servers: Servers

@@ -4,19 +4,19 @@
  * `envoy_prometheus_bind_addr` of proxy-defaults, too.
  */
 import type { Server } from 'node:http'
-import type { Logger } from '../lib/log.ts'
-import { MetricsAnswer } from '../wire/proxy-queries.ts'
-import { compareText } from '../lib/collections/order.ts'
-import { isSameJson } from '../lib/collections/same-json.ts'
-import { addUp, Gauge, readMetrics, Registry, type MetricsJson } from '../lib/metrics.ts'
-import { type HostPort, hostPort, splitHostPort } from '../lib/net/address.ts'
-import { scrapeServer } from '../lib/net/scrape-server.ts'
-import { isHostOfUp } from '../mesh/catalog/single-host.ts'
-import { metricsSettings } from '../mesh/config/metrics-settings.ts'
-import { nodeApi } from '../wire/node-link.ts'
-import type { ServerLink } from './client/link/server-link.ts'
-import type { ProxyQueries } from './traffic/proxy-queries.ts'
-import type { ServerParts } from './http/parts.ts'
+import type { Logger } from '../../lib/log.ts'
+import { MetricsAnswer } from '../../wire/proxy-queries.ts'
+import { compareText } from '../../lib/collections/order.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { addUp, Gauge, readMetrics, Registry, type MetricsJson } from '../../lib/metrics.ts'
+import { type HostPort, hostPort, splitHostPort } from '../../lib/net/address.ts'
+import { scrapeServer } from '../../lib/net/scrape-server.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
+import { metricsSettings } from '../../mesh/config/metrics-settings.ts'
+import { nodeApi } from '../../wire/node-link.ts'
+import type { ServerLink } from '../client/link/server-link.ts'
+import type { ProxyQueries } from '../traffic/proxy-queries.ts'
+import type { ServerParts } from '../http/parts.ts'
 
 /** Prometheus gives up after 10 s by default. */
 const patienceMs = 5000

@@ -1,7 +1,7 @@
 /** Determines which changed settings a reload applies, and which need a restart. */
 import { isDeepStrictEqual } from 'node:util'
-import type { Logger } from '../lib/log.ts'
-import type { AgentConfig } from './config/load.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { AgentConfig } from './load.ts'
 
 /** The settings that a reload applies: the same keys as in Consul, as far as they exist here. */
 const reloaded = new Set<keyof AgentConfig>([

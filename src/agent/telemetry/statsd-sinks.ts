@@ -1,10 +1,10 @@
 /** Sends the metrics of an agent to the statsd sinks of `telemetry`. */
-import { splitHostPort } from '../lib/net/address.ts'
-import type { Closing } from '../lib/closing.ts'
-import type { Logger } from '../lib/log.ts'
-import { StatsdSink } from '../lib/output/statsd.ts'
-import type { Telemetry } from './config/telemetry-keys.ts'
-import type { LocalParts } from './http/parts.ts'
+import { splitHostPort } from '../../lib/net/address.ts'
+import type { Closing } from '../../lib/closing.ts'
+import type { Logger } from '../../lib/log.ts'
+import { StatsdSink } from '../../lib/output/statsd.ts'
+import type { Telemetry } from '../config/telemetry-keys.ts'
+import type { LocalParts } from '../http/parts.ts'
 
 const everyMs = 10_000
 

@@ -3,11 +3,11 @@
  * prefix in the shared store, so such a server would find an empty store. A starting server therefore compares its datacenter with that of
  * the servers which its configuration names.
  */
-import { abortAfter } from '../lib/time/abort.ts'
-import { hostPort } from '../lib/net/address.ts'
-import { MeshError } from '../lib/errors.ts'
-import { parseSpiffeId } from '../mesh/names/spiffe.ts'
-import { dial, type ServerAddress } from './client/link/dial.ts'
+import { abortAfter } from '../../lib/time/abort.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import { MeshError } from '../../lib/errors.ts'
+import { parseSpiffeId } from '../../mesh/names/spiffe.ts'
+import { dial, type ServerAddress } from '../client/link/dial.ts'
 
 /** The timeout is short, because servers that start together cannot answer each other yet. */
 const askMs = 3000

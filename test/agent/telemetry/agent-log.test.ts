@@ -3,8 +3,8 @@ import { readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import { createServer, type AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
-import { startAgent } from '../../src/agent/agent.ts'
-import { needsProc } from '../support/needs.ts'
+import { startAgent } from '../../../src/agent/agent.ts'
+import { needsProc } from '../../support/needs.ts'
 
 const skip = needsProc()
 

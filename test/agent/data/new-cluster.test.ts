@@ -1,7 +1,7 @@
 // A server with a mistake in its datacenter does not begin a cluster beside the one that it is to join.
 import t from 'tap'
-import { freePorts } from '../support/free-ports.ts'
-import { severalServers } from '../support/scenes/several-servers.ts'
+import { freePorts } from '../../support/free-ports.ts'
+import { severalServers } from '../../support/scenes/several-servers.ts'
 
 t.test('a new cluster does not begin while the configuration names a server of another datacenter', async t => {
   const scene = async (datacenter: string, retryJoin: string[]) => {

@@ -1,11 +1,11 @@
 /** Describes this agent: the facts that its API returns, and its node in the catalog. */
-import { hostPort, isLoopbackHost } from '../lib/net/address.ts'
-import type { Clock } from '../lib/clock.ts'
-import { version } from '../lib/version.ts'
-import type { Node } from '../mesh/catalog/node.ts'
-import { defaultPartition } from '../mesh/names/partition-name.ts'
-import type { AgentConfig } from './config/load.ts'
-import { consulVersion, type AgentFacts } from './http/parts.ts'
+import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
+import type { Clock } from '../../lib/clock.ts'
+import { version } from '../../lib/version.ts'
+import type { Node } from '../../mesh/catalog/node.ts'
+import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import type { AgentConfig } from '../config/load.ts'
+import { consulVersion, type AgentFacts } from '../http/parts.ts'
 
 export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | undefined, clock: Clock): AgentFacts {
   return {

@@ -1,11 +1,11 @@
 // The metrics of an agent about its CA, its store and its API, as they are scraped and sent.
 import t from 'tap'
-import { startAgent } from '../../src/agent/agent.ts'
-import { silentLogger } from '../../src/lib/log.ts'
-import { agentParts } from '../support/scenes/agent-parts.ts'
-import { call } from '../support/processes.ts'
-import { statsdSink } from '../support/statsd-sink.ts'
-import { eventually } from '../support/until.ts'
+import { startAgent } from '../../../src/agent/agent.ts'
+import { silentLogger } from '../../../src/lib/log.ts'
+import { agentParts } from '../../support/scenes/agent-parts.ts'
+import { call } from '../../support/processes.ts'
+import { statsdSink } from '../../support/statsd-sink.ts'
+import { eventually } from '../../support/until.ts'
 
 t.test('the API is measured by route, and telemetry sends it all', async t => {
   const { port: sink, lines } = await statsdSink(t)

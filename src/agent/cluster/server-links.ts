@@ -2,16 +2,16 @@
  * Connections from this server to the node ports of the other servers. Each is opened when it is first needed, and closed when its server
  * has stopped.
  */
-import type { Clock } from '../lib/clock.ts'
-import { messageOf } from '../lib/errors.ts'
-import type { Logger } from '../lib/log.ts'
-import type { CertificateAuthority } from './ca/authority.ts'
-import { keepCertificateFresh, type ServerCertificate } from './ca/fresh-certificate.ts'
-import type { Tables } from './catalog/tables/tables.ts'
-import { Connection } from './client/link/connection.ts'
-import { TunnelAgent } from './client/relay/relay.ts'
-import { serversTopic, type ServerRecord } from './servers/server-table.ts'
-import type { Servers } from './servers/servers.ts'
+import type { Clock } from '../../lib/clock.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
+import type { CertificateAuthority } from '../ca/authority.ts'
+import { keepCertificateFresh, type ServerCertificate } from '../ca/fresh-certificate.ts'
+import type { Tables } from '../catalog/tables/tables.ts'
+import { Connection } from '../client/link/connection.ts'
+import { TunnelAgent } from '../client/relay/relay.ts'
+import { serversTopic, type ServerRecord } from '../servers/server-table.ts'
+import type { Servers } from '../servers/servers.ts'
 
 export interface ServerLinksOptions {
   servers: Servers

@@ -3,14 +3,14 @@
  * reach that port, and through a mesh gateway they look like local programs. So that port serves Envoys only while the ACLs deny by
  * default.
  */
-import type { Closing } from '../lib/closing.ts'
-import { messageOf } from '../lib/errors.ts'
-import type { AgentConfig } from './config/load.ts'
-import { startEnvoyPort } from './grpc/envoy-port.ts'
-import { endCall, type ServeEnvoy } from './grpc/port.ts'
+import type { Closing } from '../../lib/closing.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { AgentConfig } from '../config/load.ts'
+import { startEnvoyPort } from '../grpc/envoy-port.ts'
+import { endCall, type ServeEnvoy } from '../grpc/port.ts'
 import { openCertificates, type HttpApi } from './http-api.ts'
 import type { ListenerOptions } from './listeners.ts'
-import { envoyMetrics } from './xds/metrics.ts'
+import { envoyMetrics } from '../xds/metrics.ts'
 
 const needsAcls =
   'a server serves Envoys at ports.grpc_tls only while its ACLs deny by default, because peers reach that port, too; use ports.grpc, or turn them on ("isthmus acl mode")'
@@ -25,7 +25,7 @@ export async function startEnvoyPorts(config: AgentConfig, options: ListenerOpti
       const refusal = () => (isOpen() ? undefined : needsAcls)
       const closed = refusal()
       if (closed !== undefined) return endCall(call, 'PERMISSION_DENIED', closed)
-      import('./xds/envoy-stream.ts')
+      import('../xds/envoy-stream.ts')
         .then(({ EnvoyStream }) => new EnvoyStream(call, { isDelta, serveApi: api.serve, refusal, metrics, logger }))
         .catch((error: unknown) => {
           logger.error({ error: messageOf(error) }, 'cannot serve an Envoy')

@@ -2,11 +2,11 @@
 import { randomUUID } from 'node:crypto'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
-import { startAgent, type Agent } from '../../src/agent/agent.ts'
-import { createLogger } from '../../src/lib/log.ts'
-import { skipWithoutEtcd, startEtcd } from '../support/etcd.ts'
-import { Mint } from '../support/mint.ts'
-import { eventually, until } from '../support/until.ts'
+import { startAgent, type Agent } from '../../../src/agent/agent.ts'
+import { createLogger } from '../../../src/lib/log.ts'
+import { skipWithoutEtcd, startEtcd } from '../../support/etcd.ts'
+import { Mint } from '../../support/mint.ts'
+import { eventually, until } from '../../support/until.ts'
 
 const encrypt = Buffer.alloc(32, 7).toString('base64')
 const ports = { http: 0, dns: -1, grpc_tls: 0, server: 0 }

@@ -1,9 +1,9 @@
 /** Resolves recursors that are configured by name. Runs when the agent starts and when it reloads. */
 import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
-import { hostPort } from '../lib/net/address.ts'
-import { messageOf } from '../lib/errors.ts'
-import type { Logger } from '../lib/log.ts'
+import { hostPort } from '../../lib/net/address.ts'
+import { messageOf } from '../../lib/errors.ts'
+import type { Logger } from '../../lib/log.ts'
 
 /** Turns `host` and `host:port` into addresses. Names that do not resolve are left out with a warning. */
 export async function resolveRecursors(recursors: readonly string[], logger: Logger): Promise<string[]> {

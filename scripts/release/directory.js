@@ -39,14 +39,14 @@ function writeCompletions(directory) {
 }
 
 /** `lmdb` is the path of a native module that replaces the prebuilt one. */
-export function assemble(directory, { nodePrefix, lmdb, isTestBuild }) {
+export async function assemble(directory, { nodePrefix, lmdb, isTestBuild }) {
   const filter = path => !unused.some(pattern => pattern.test(relative(root, path)))
   for (const path of copied) cpSync(join(root, path), join(directory, path), { recursive: true, filter })
   if (lmdb) cpSync(lmdb, join(directory, lmdbFile))
   cpSync(join(import.meta.dirname, 'isthmus.sh'), join(directory, 'bin/isthmus'))
   const condaPackages = copyRuntime(nodePrefix, join(directory, 'runtime'))
   const runtime = runtimeComponents(join(directory, 'runtime/bin/node'), condaPackages)
-  writeFileSync(join(directory, 'dist/bin/sbom.cdx.json'), sbomOf([lmdbPackage, koffiPackage], runtime))
+  writeFileSync(join(directory, 'dist/bin/sbom.cdx.json'), await sbomOf([lmdbPackage, koffiPackage], runtime))
   for (const name of ['sbom.cdx.json', 'THIRD-PARTY-LICENSES.txt']) symlinkSync(`dist/bin/${name}`, join(directory, name))
   if (isTestBuild) writeFileSync(join(directory, 'TEST-BUILD'), 'This is a test build of isthmus. Do not use it in production.\n')
   writeCompletions(directory)

@@ -6,6 +6,7 @@ import { manifest, run } from './checkout.js'
 import { architecture } from './inputs.js'
 
 const hooks = readFileSync(join(import.meta.dirname, 'hooks.sh'), 'utf8')
+const needrestartPath = '/etc/needrestart/conf.d/isthmus.conf'
 const description = 'A service mesh for sharing services between clusters. It includes its own Node.'
 
 /** Both package managers sort a tilde before the final version, and a test build before the release. */
@@ -47,6 +48,8 @@ export function packDeb(build) {
     '/usr/share/zsh/vendor-completions/_isthmus': 'completions/_isthmus',
     '/usr/share/doc/isthmus/copyright': 'LICENSE',
   })
+  mkdirSync(join(tree, dirname(needrestartPath)), { recursive: true })
+  cpSync(join(import.meta.dirname, 'needrestart.conf'), join(tree, needrestartPath))
   const control = `Package: isthmus
 Version: ${version}-${revision}
 Architecture: ${architecture.deb}
@@ -62,6 +65,7 @@ Description: ${summary}
   const write = (name, text, mode) => writeFileSync(join(tree, 'DEBIAN', name), text, { mode })
   mkdirSync(join(tree, 'DEBIAN'))
   write('control', control, 0o644)
+  write('conffiles', `${needrestartPath}\n`, 0o644)
   write('postinst', `${hooks}\n[ "$1" != configure ] || after_install 'dpkg --configure isthmus'\n`, 0o755)
   write('prerm', `${hooks}\nbefore_remove "$1"\n`, 0o755)
   run('dpkg-deb', ['--root-owner-group', '-Zxz', `-z${build.level}`, '--build', tree, build.output])

@@ -6,4 +6,4 @@ import { sbomOf } from './sbom.js'
 
 const { packages } = readJson(root, 'package-lock.json')
 const installed = Object.keys(packages).filter(path => path !== '' && !packages[path].dev && existsSync(join(root, path)))
-writeFileSync(join(root, 'dist/bin/sbom.cdx.json'), sbomOf(installed))
+writeFileSync(join(root, 'dist/bin/sbom.cdx.json'), await sbomOf(installed))

@@ -19,13 +19,13 @@ const options = withInputOptions(program)
   .parse()
   .opts()
 
-function buildPackages(work) {
+async function buildPackages(work) {
   const { quick } = options
   const [directory, output] = [join(work, 'isthmus'), join(work, 'output')]
   const { prefix, isOfficial } = openRuntime(options.runtime, work)
   const isTestBuild = quick || !isOfficial
   const lmdb = quick ? undefined : compileLmdb(options.toolchain, prefix, work)
-  assemble(directory, { nodePrefix: prefix, lmdb, isTestBuild })
+  await assemble(directory, { nodePrefix: prefix, lmdb, isTestBuild })
   if (!quick) verifyPortable(directory)
   mkdirSync(output)
   const build = { directory, version: manifest.version, isTestBuild, level: quick ? 0 : 6, work, output }
@@ -45,7 +45,7 @@ process.once('SIGINT', () => {})
 const work = mkdtempSync(join(tmpdir(), 'isthmus-packages-'))
 try {
   checkInputs(options)
-  buildPackages(work)
+  await buildPackages(work)
 } catch (error) {
   console.error(`No package was built: ${error.message}`)
   process.exitCode = 1

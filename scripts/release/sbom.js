@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { Validation } from '@cyclonedx/cyclonedx-library'
 import { manifest, readJson, root, run } from './checkout.js'
 
 function component(name, version, license, purl = `pkg:generic/${name}@${encodeURIComponent(version)}`) {
@@ -32,8 +33,11 @@ export function runtimeComponents(binary, condaPackages) {
   return [node, ...condaPackages.map(({ name, version, license }) => component(name, version, license, `pkg:conda/${name}@${version}`))]
 }
 
-/** Returns the JSON text for the built program, the packages at `paths` such as node_modules/koffi, and `others`. */
-export function sbomOf(paths, others = []) {
+/** A package may name its repository as scp does, in the form git@HOST:PATH, but the schema demands a URL. */
+const withUrl = reference => ({ ...reference, url: reference.url.replace(/^git@([^:/]+):/, 'git+ssh://git@$1/') })
+
+/** Returns the JSON text for the built program, the packages at `paths` such as node_modules/koffi, and `others`. Throws if it fails the schema. */
+export async function sbomOf(paths, others = []) {
   const installed = paths.map(path => readJson(root, path, 'package.json')).map(({ name, version }) => `${name}@${version}`)
   const shipped = new Set([...readJson(root, 'dist/bin/third-party.json'), ...installed])
   const sbom = JSON.parse(run('npm', ['sbom', '--sbom-format=cyclonedx', '--sbom-type=application', '--include=dev']))
@@ -41,7 +45,7 @@ export function sbomOf(paths, others = []) {
     const found = sbom.components.find(each => each['bom-ref'] === ref)
     assert.ok(found, `the program contains ${ref}, which is not installed. Run: npm ci`)
     // npm marks the packages of the web UI as for development, and scanners would skip them.
-    return { ...found, scope: 'required', properties: undefined }
+    return { ...found, scope: 'required', properties: undefined, externalReferences: found.externalReferences.map(withUrl) }
   })
   const components = [...packages, ...lmdbLibraries(), ...others]
   const dependencies = [
@@ -52,5 +56,8 @@ export function sbomOf(paths, others = []) {
   ]
   // npm uses the name of the checkout's directory.
   sbom.metadata.component.name = manifest.name
-  return JSON.stringify({ ...sbom, components, dependencies }, undefined, 2)
+  const text = JSON.stringify({ ...sbom, components, dependencies }, undefined, 2)
+  const errors = await new Validation.JsonStrictValidator(sbom.specVersion).validate(text)
+  assert.ok(errors === null, `the CycloneDX list fails its schema: ${JSON.stringify(errors, ['instancePath', 'message'])}`)
+  return text
 }

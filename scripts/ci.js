@@ -72,7 +72,11 @@ function smokeTests() {
   return [
     ...as('no-raw-sockets', ...rawSockets, ...calls),
     ...onNode('node22'),
-    ...onNode('node24', ...as('node24', ...calls, 'e2e/main-job', 'host-program'), ...as('node24@in-process', 'proxy/calls')),
+    ...onNode(
+      'node24',
+      ...as('node24', ...calls, 'e2e/main-job', 'host-program', 'agent/grpc/server'),
+      ...as('node24@in-process', 'proxy/calls'),
+    ),
     ...onNode('node26', ...as('node26', ...calls)),
   ]
 }

@@ -80,7 +80,7 @@ export class CallerStream {
 /** What a TLS handshake with the server negotiates. */
 export function handshake(
   port: number,
-  options: { servername: string; ca: string[]; ALPNProtocols?: string[]; host?: string },
+  options: { servername: string; ca: string[]; ALPNProtocols?: string[]; host?: string; ecdhCurve?: string },
 ): Promise<{ alpn: string | false | null; subjectAltName: string | undefined; fingerprint: string }> {
   return new Promise((resolve, reject) => {
     const socket = tlsConnect({ host: '127.0.0.1', port, ...options }, () => {

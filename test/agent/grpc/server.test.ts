@@ -44,6 +44,14 @@ async function scene(t: Test) {
   return { cluster, serverName, roots, caller, openStream }
 }
 
+void t.test('it offers the post-quantum key exchange if the runtime has it, and no finite-field group', async t => {
+  const { cluster, serverName, roots } = await scene(t)
+  const withGroup = (ecdhCurve: string) => handshake(cluster.grpcServer!.port, { servername: serverName, ca: roots(), ecdhCurve })
+  const hasHybrid = process.versions.openssl.localeCompare('3.5', 'en', { numeric: true }) >= 0
+  for (const group of [...(hasHybrid ? ['X25519MLKEM768'] : []), 'X25519', 'P-256']) await t.resolves(withGroup(group), group)
+  await t.rejects(withGroup('ffdhe2048'), /handshake failure/)
+})
+
 void t.test('it negotiates h2 and shows the certificate of the peering name', async t => {
   const { cluster, serverName, roots } = await scene(t)
   const { alpn, subjectAltName } = await handshake(cluster.grpcServer!.port, { servername: serverName, ca: roots(), ALPNProtocols: ['h2'] })

@@ -7,7 +7,7 @@ services:
   gateway:
     image: localhost/isthmus
     command: gateway --join /gateway.enrol --address 0.0.0.0:8443 --wan-address gateway:8443
-    volumes: ['gateway:/data', './gateway.enrol:/gateway.enrol:ro']
+    volumes: ['gateway:/data', './gateway.enrol:/gateway.enrol:ro,z']
   api:
     image: localhost/isthmus
     entrypoint: [node, -e, "http.createServer((_, response) => response.end('hello from api')).listen(8080)"]
@@ -17,7 +17,7 @@ services:
     image: localhost/isthmus
     command: sidecar --join /api.enrol --service /api.hcl
     networks: [default, app]
-    volumes: ['sidecar:/data', './api.enrol:/api.enrol:ro', './api.hcl:/api.hcl:ro']
+    volumes: ['sidecar:/data', './api.enrol:/api.enrol:ro,z', './api.hcl:/api.hcl:ro,z']
 
   # A partner to try it with.
   acme:

@@ -4,8 +4,8 @@ services:
     image: localhost/isthmus
     command: up --foreground --name acme --accept /setup/acme.invite --apply /setup/access.yaml
     restart: unless-stopped
-    # The directory is mounted, because the mount of a single file would miss the changes that an editor saves.
-    volumes: ['data:/data', '.:/setup:ro']
+    # The directory is mounted, because the mount of a single file would miss the changes that an editor saves. SELinux needs z.
+    volumes: ['data:/data', '.:/setup:ro,z']
   hook:
     image: localhost/isthmus
     entrypoint: [node, -e, "http.createServer((_, response) => response.end('hello from hook')).listen(8080)"]

@@ -422,6 +422,16 @@ t.test('internal errors are logged with their stack, by logInternalError', t => 
   t.end()
 })
 
+t.test('tests that read /proc can do without it, as on macOS', t => {
+  const lacksGuard = (text: string) =>
+    /['`]\/proc\//.test(text) && !/needsProc|needsLinux|withoutProc|process\.platform|\} catch/.test(text)
+  t.same(
+    sources.filter(path => path.endsWith('.test.ts') && lacksGuard(readFileSync(path, 'utf8'))),
+    [],
+  )
+  t.end()
+})
+
 t.test('property tests are seeded', t => {
   const importsDirectly = (path: string) => /^import .* from 'fast-check'$/m.test(readFileSync(path, 'utf8'))
   t.same(
@@ -522,7 +532,8 @@ t.test('every dependency is imported by someone, and everyone imports what is de
   // The styles of the web UI name its font, and the build reads Envoy's API from a package.
   const everywhere = used(sources).add('@fontsource-variable/inter').add('@grpc/grpc-js-xds')
   const spare = Object.keys(manifest.devDependencies).filter(
-    name => !programs.has(name) && !everywhere.has(name) && !name.startsWith('@types/'),
+    // CycloneDX's validator loads ajv and its formats as optional peer dependencies.
+    name => !programs.has(name) && !everywhere.has(name) && !/^(?:@types\/|ajv)/.test(name),
   )
   t.same(spare, [], 'no development dependency that nothing uses')
   // The package itself is what an embedder imports.

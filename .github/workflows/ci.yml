@@ -1,6 +1,10 @@
-# Tests each change, and builds the artefacts of a tag. It publishes no release. actionlint accepts this file, but it has not run yet.
+# Tests each change, runs the deep tests weekly, and builds the artefacts of a tag. It publishes no release. actionlint accepts this file, but it has not run yet.
 name: CI
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: '17 2 * * 0'
 permissions:
   contents: read
 
@@ -18,6 +22,20 @@ jobs:
         with:
           node-version: 24
       - run: npm ci && npm test
+
+  deep:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 24
+      - uses: mamba-org/setup-micromamba@v2
+      - run: npm ci
+      # Many of these tests need root, for network namespaces.
+      - run: sudo env "PATH=$PATH" sh -c '.ci/install && npm run test:deep'
 
   artefacts:
     if: github.ref_type == 'tag'

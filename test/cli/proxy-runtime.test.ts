@@ -5,6 +5,7 @@ import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
 import { readyChannel } from '../../src/lib/ready-channel.ts'
+import { needsProc } from '../support/needs.ts'
 import { cliPath } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
@@ -97,7 +98,7 @@ t.test('the young generation is emptied when the first proxy of a process become
   t.equal(stdout.match(/Scavenge.*testing/g)?.length, 2)
 })
 
-t.test('a proxy starts with a grown descriptor table, and keeps none of the descriptors', async t => {
+t.test('a proxy starts with a grown descriptor table, and keeps none of the descriptors', { skip: needsProc() }, async t => {
   const script = `const fs = require('node:fs'); console.log(/FDSize:\\s*(.*)/.exec(fs.readFileSync('/proc/self/status'))[1], fs.openSync('.'))`
   const [size, next] = (await install(script).output(['sidecar'])).stdout.split(' ').map(Number)
   t.ok(size! >= 512, `the table has ${size} entries`)

@@ -11,6 +11,7 @@ import { consulBin, consulCli } from '../interop/consul-process.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, isAlive, start, until } from '../support/processes.ts'
 import { statsdSink } from '../support/statsd-sink.ts'
+import { needsProc } from '../support/needs.ts'
 import { envoyBin, skip, startHost } from './envoy.ts'
 
 t.setTimeout(600_000)
@@ -55,7 +56,7 @@ async function startScene(t: Test) {
 
 const isthmus = [process.execPath, cliPath]
 
-t.test('it runs a sidecar with metrics and an access log, and ends with it', { skip }, async t => {
+t.test('it runs a sidecar with metrics and an access log, and ends with it', { skip: skip || needsProc() }, async t => {
   const { admin, metrics, log, run, crosses } = await startScene(t)
   const running = await run(isthmus, '-sidecar-for', 'web', '-admin-bind', `127.0.0.1:${admin}`)
   await crosses()

@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import t from 'tap'
 import { ClusterProcess, until } from '../support/processes.ts'
+import { needsProc } from '../support/needs.ts'
 import { consulBin, ConsulProcess } from './consul-process.ts'
 
 const skip = consulBin === undefined && 'CONSUL_BIN is not set: no large catalog was exchanged with a real Consul'
@@ -102,7 +103,7 @@ const cases: Case[] = [
 let baseline: number | undefined
 
 for (const { name, acceptor, dialer, count, skip: reason } of cases) {
-  void t.test(name, { skip: reason ?? false, timeout: 600_000 }, async t => {
+  void t.test(name, { skip: reason || needsProc(), timeout: 600_000 }, async t => {
     const clusters = await Promise.all([acceptor(), dialer()])
     t.teardown(() => Promise.all(clusters.map(each => each.stop())))
     const agents = clusters.filter(each => each instanceof ClusterProcess)

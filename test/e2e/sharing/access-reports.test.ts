@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { readAccessHeader } from '../../../src/wire/access-report.ts'
 import { freePorts } from '../../support/free-ports.ts'
+import { needsProc } from '../../support/needs.ts'
 import { call, ClusterProcess, until, type Running } from '../../support/processes.ts'
 import { startRelay } from '../../support/network/relay.ts'
 import { eastName, exchange, peer, startTwoClusters } from '../../support/scenes/two-clusters.ts'
@@ -172,7 +173,7 @@ t.test('a sidecar that is down is named, because it may start from its cache', a
   t.notMatch((await isthmus(`unshare idle --with b@${eastName}`)).stderr, 'Not confirmed', 'the advised command dismisses it')
 })
 
-t.test('behind a client agent, each process of a proxy must confirm, and a cut link is named', async t => {
+t.test('behind a client agent, each process of a proxy must confirm, and a cut link is named', { skip: needsProc() }, async t => {
   const link = await startRelay(t, west.ports.server)
   const node = await ClusterProcess.start('west', { node_name: 'far', server: false, retry_join: [`127.0.0.1:${link.port}`], encrypt })
   t.teardown(() => node.stop())

@@ -34,26 +34,30 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
       return { Diff: [], Warnings: [], Failures, Waiting: [], unfinishedFiles }
     }
     const open = await api<OpenItems>('GET', openItemsPath).catch((error: Error) => {
-      record.applied.failures = [`The last state stays: ${error.message}`]
+      if (isFollowed) record.applied.failures = [`The last state stays: ${error.message}`]
       throw error
     })
     const { applied, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs: Date.now() })
     const ended = Array.from(endedItems(withoutWithdrawn(applied, steps), open), each => `${each.text} ${each.advice}`)
-    record.applied = applied
+    // The former failures last until this run has shown that they are over.
+    record.applied = {
+      ...applied,
+      failures: [...new Set([...record.applied.failures, ...applied.failures])],
+      waiting: record.applied.waiting,
+    }
     // The record must know the state of an item before its withdrawal closes it.
     if (steps.length > 0) await record.save()
     for (const step of steps)
       if (signal.aborted) unfinishedFiles.add(step.file)
       else await execution.run(step)
-    if (signal.aborted && !isFollowed && unfinishedFiles.size > 0)
-      applied.failures.push(`The last run for ${listing.path} was interrupted.`)
-    return {
-      Diff: [...diff],
-      Warnings: [...planned, ...warnings, ...ended],
-      Failures: applied.failures,
-      Waiting: applied.waiting,
-      unfinishedFiles,
-    }
+    const interrupted =
+      signal.aborted && !isFollowed && unfinishedFiles.size > 0 ? [`The last run for ${listing.path} was interrupted.`] : []
+    const [Failures, Waiting] = [
+      [...applied.failures, ...execution.failures, ...interrupted],
+      [...applied.waiting, ...execution.waiting],
+    ]
+    Object.assign(record.applied, { failures: Failures, waiting: Waiting })
+    return { Diff: [...diff], Warnings: [...planned, ...warnings, ...ended], Failures, Waiting, unfinishedFiles }
   })
 }
 

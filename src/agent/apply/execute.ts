@@ -18,6 +18,8 @@ type Request = [method: 'PUT' | 'DELETE', path: string, body: object]
 export class Execution {
   readonly diff = new Set<string>()
   readonly warnings = new Set<string>()
+  readonly failures: string[] = []
+  readonly waiting: string[] = []
   /** The files that have an item which is not applied. */
   readonly unfinishedFiles = new Set<string>()
   readonly #api: OwnApi
@@ -31,16 +33,15 @@ export class Execution {
     this.#isDryRun = isDryRun
   }
 
-  /** Adds a failure to the record instead of throwing it. */
+  /** Collects a failure instead of throwing it. */
   async run(step: Step): Promise<void> {
-    const { applied } = this.#record
     try {
       if (step.needs.every(each => this.#done.has(each))) await this.#perform(step)
     } catch (error) {
       const url = step.kind === 'share' && !step.isOpen ? step.app?.fields.URL : undefined
       if (url && error instanceof MeshError && error.reason === 'dns')
-        applied.waiting.push(`${step.subject} is not shared yet, because ${parseAppUrl(url).host} has no address.`)
-      else applied.failures.push(`${step.subject} is not applied: ${messageOf(error)}`)
+        this.waiting.push(`${step.subject} is not shared yet, because ${parseAppUrl(url).host} has no address.`)
+      else this.failures.push(`${step.subject} is not applied: ${messageOf(error)}`)
     }
     if (!this.#done.has(step)) this.unfinishedFiles.add(step.file)
   }

@@ -168,3 +168,14 @@ void t.test('a record of a17ccfc carries over into a directory', async t => {
   t.same([cluster.stateOf('api host@globex'), cluster.stateOf('db@acme')], [undefined, undefined], 'the revoked share and port stay closed')
   t.equal(Warnings.filter(each => each.includes('stays closed')).length, 2, 'and are reported')
 })
+
+void t.test('a failure stays on record while a retry runs', async t => {
+  const cluster = new ModelCluster(peers)
+  const files = [await parse(names[0]!, textOf(new Map([['api host@acme', '']])))]
+  for (const fault of ['refusal', 'crash'] as const) {
+    cluster.fail(fault, 5)
+    await apply(cluster, files).catch(() => {})
+    cluster.restart()
+    t.same(cluster.record.failures, ['The app api is not applied: refused'], `after a ${fault}`)
+  }
+})

@@ -89,7 +89,9 @@ export class FileFollower {
       unchanged,
       isFollowed: true,
     })
-    this.#applied = new Map(listing.files.filter(file => !unfinishedFiles.has(file.path)).map(file => [file.path, file]))
+    // A directory that was missing for a moment has not changed.
+    if (listing.error === undefined)
+      this.#applied = new Map(listing.files.filter(file => !unfinishedFiles.has(file.path)).map(file => [file.path, file]))
     if (Diff.length > 0) logger.warn({ path, changes: Diff, warnings: Warnings }, 'the file has changed what is open')
     return [...Failures, ...Waiting]
   }

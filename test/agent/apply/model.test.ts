@@ -179,3 +179,20 @@ void t.test('a failure stays on record while a retry runs', async t => {
     t.same(cluster.record.failures, ['The app api is not applied: refused'], `after a ${fault}`)
   }
 })
+
+void t.test("the edit of one file leaves a command's terms in the others", async t => {
+  const cluster = new ModelCluster(peers)
+  const fileOf = (at: number, terms: string) => parse(names[at]!, textOf(new Map([[`api host@${peers[at]}`, terms]])))
+  await apply(cluster, [await fileOf(0, ''), await fileOf(1, '')])
+  cluster.share('api host@acme', { Paths: ['/narrowed'] })
+  const files = [await fileOf(0, ''), await fileOf(1, ', path: /b')]
+  const pathsOf = (peer: string) => cluster.open.shares[`api host@${peer}`]!.terms!.paths
+  await applyFiles(
+    cluster.api,
+    { path: '/access', files },
+    { node: 'host', signal: new AbortController().signal, unchanged: new Set([names[0]!]) },
+  )
+  t.same([pathsOf('acme'), pathsOf('globex')], [['/narrowed'], ['/b']])
+  await apply(cluster, files)
+  t.same(pathsOf('acme'), [], 'until their own file is applied')
+})

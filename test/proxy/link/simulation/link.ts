@@ -2,10 +2,11 @@
  * Two peered clusters in simulated time: `web` in east calls `api` and the TCP service `db` in west, through real sidecars and gateways with real TLS, at the shipped
  * timings. A `SimulatedLink` causes calls and faults, and records what happens.
  */
-import { X509Certificate } from 'node:crypto'
+import { hash, X509Certificate } from 'node:crypto'
 import type { Socket } from 'node:net'
 import { meshGatewayId } from '../../../../src/mesh/names/spiffe.ts'
 import { names } from '../../../../src/mesh/snapshot/snapshot.ts'
+import type { Gateway } from '../../../../src/proxy/gateway/gateway.ts'
 import type { ProxyIdentity } from '../../../../src/proxy/identity/tls.ts'
 import { Mint, type Minted } from '../../../support/mint.ts'
 import * as scene from '../../../support/scenes/proxy-scene.ts'
@@ -42,7 +43,10 @@ const services = {
 type Service = keyof typeof services
 const at = (port: number) => ({ address: '127.0.0.1', port })
 
-const [eastRoot, westRoot] = [await ofFixedLength(() => new Mint().root(eastDomain)), await ofFixedLength(() => new Mint().root(westDomain))]
+const [eastRoot, westRoot] = [
+  await ofFixedLength(() => new Mint().root(eastDomain)),
+  await ofFixedLength(() => new Mint().root(westDomain)),
+]
 const identities = {
   web: await identityOf(eastRoot, webId),
   eastGateway: await identityOf(eastRoot, eastGatewayId),
@@ -60,7 +64,8 @@ async function ofFixedLength(make: () => Promise<Minted>): Promise<Minted> {
 
 async function identityOf(root: Minted, uri: string): Promise<ProxyIdentity> {
   const { certPem, keyPem } = await ofFixedLength(() => new Mint().leaf(root, { san: `URI:${uri}`, ed25519: true }))
-  return { uri, certPem, keyPem, generation: uri, validAfterMs: Date.now(), validBeforeMs: Date.now() + 3 * 86_400_000 }
+  const generation = hash('sha256', new X509Certificate(certPem).raw)
+  return { uri, certPem, keyPem, generation, validAfterMs: Date.now(), validBeforeMs: Date.now() + 3 * 86_400_000 }
 }
 
 function snapshotsOf({ way, protocol, tcpMultiplexing = true }: Setup): Record<ProxyName, Snapshot> {
@@ -125,6 +130,7 @@ export class SimulatedLink {
   readonly network: Network
   readonly calls: Call[] = []
   readonly #protocol: Protocol
+  readonly #gateways = new Map<ProxyName, Gateway>()
   readonly #hosts = {
     client: new Host('client', 'east'),
     web: new Host('web', 'east'),
@@ -153,8 +159,10 @@ export class SimulatedLink {
         network.listen(services.db.appPort, appServer('tcp', received))
       })
       for (const [name, snapshot] of Object.entries(snapshotsOf(setup)) as [ProxyName, Snapshot][]) {
-        const run = name.endsWith('Gateway') ? runGateway : runSidecar
-        await world.on(link.#hosts[name], () => run(network, snapshot, identities[name]))
+        await world.on(link.#hosts[name], () => {
+          if (name.endsWith('Gateway')) link.#gateways.set(name, runGateway(network, snapshot, identities[name]))
+          else runSidecar(network, snapshot, identities[name])
+        })
         // The hosts' timers do not tick in step.
         await world.advance(100 + Math.floor(Math.random() * 500))
       }
@@ -167,9 +175,14 @@ export class SimulatedLink {
     }
   }
 
-  /** The open connections across the WAN, as the side that has dialled them counts. */
+  /** The reverse sessions that accept new connections, as the gateway behind NAT counts them. */
   get sessions(): number {
-    return this.network.dialled.filter(each => each.connection.crossesWan && !each.connecting && !each.destroyed).length
+    return this.#gateways.get('westGateway')!.reverse[0]?.sessions ?? 0
+  }
+
+  /** Counts the connections that a proxy has dialled so far. */
+  dialsOf(name: ProxyName): number {
+    return this.network.dialled.filter(({ host }) => host === this.#hosts[name]).length
   }
 
   wait(ms: number): Promise<void> {

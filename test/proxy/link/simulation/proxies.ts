@@ -49,15 +49,17 @@ function planOf(snapshot: Snapshot) {
   return compile(new Map(resources.map(each => [resourceKey(each), each])))
 }
 
-export async function runSidecar(network: Network, snapshot: Snapshot, identity: ProxyIdentity): Promise<void> {
+export function runSidecar(network: Network, snapshot: Snapshot, identity: ProxyIdentity): void {
   const parts = partsOf(network)
   const binding = bindSidecar(planOf(snapshot) as SidecarPlan, identity)
   const inbound = new Inbound({ ...parts, binding: () => binding, connections: parts.connections.group('inbound') })
   inbound.update(binding)
   const listener = new Listener({ ...parts, at: binding.plan.self.listen, purpose: 'public', onConnection: each => inbound.accept(each) })
-  await Promise.all([listener.firstAttempt(), new Outbound(parts).update(binding)])
+  void Promise.all([listener.firstAttempt(), new Outbound(parts).update(binding)])
 }
 
-export function runGateway(network: Network, snapshot: Snapshot, identity: ProxyIdentity): Promise<void> {
-  return new Gateway({ ...partsOf(network), guestCertificate: () => undefined }).update(planOf(snapshot) as GatewayPlan, () => {}, identity)
+export function runGateway(network: Network, snapshot: Snapshot, identity: ProxyIdentity): Gateway {
+  const gateway = new Gateway({ ...partsOf(network), guestCertificate: () => undefined })
+  void gateway.update(planOf(snapshot) as GatewayPlan, () => {}, identity)
+  return gateway
 }

@@ -48,7 +48,7 @@ export function simulate(seed: number): Promise<{ violations: string[]; trace: s
       const fault: Fault = { kind, endMs: world.nowMs + ms }
       if (isIdle) {
         await link.wait(ms + 45_000)
-        if (setup.way === 'reverse' && link.sessions > Math.max(1, sessions))
+        if (link.sessions > Math.max(1, sessions))
           violations.push(`an idle link went from ${sessions} to ${link.sessions} sessions, at ${world.nowMs} ms`)
       }
       const made = await link.callFor(isIdle ? 2000 : ms + resumeMs[kind] + 5000)

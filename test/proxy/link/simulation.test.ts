@@ -1,0 +1,39 @@
+/** A peered link in simulated time, at the shipped timings. src/proxy/link/README.md explains how to replay a seed. */
+import t from 'tap'
+import { linkLimits, linkProfiles } from '../../../src/proxy/link/timing.ts'
+import { isDeep } from '../../support/deep.ts'
+import { runSeed } from '../../support/seeded.ts'
+import { SimulatedLink } from './simulation/link.ts'
+import { simulate } from './simulation/scenario.ts'
+
+const timeout = 1_800_000
+t.setTimeout(timeout)
+
+/** Long enough for unused connections to close, and for the gateways to notice that. */
+const untilQuietMs = 150_000
+const reverse = { way: 'reverse', protocol: 'tcp' } as const
+
+t.test('a gateway can tell the pings of a quiet sidecar from those of an active one', async t => {
+  const { sidecarToGateway, server } = linkProfiles
+  t.ok(Math.max(sidecarToGateway.unusedPingMs, sidecarToGateway.openPingMs) < linkLimits.burstGapMs, 'an active sidecar pings sooner')
+  t.ok(linkLimits.burstGapMs < sidecarToGateway.quietPingMs, 'a quiet one pings later')
+  t.ok(sidecarToGateway.quietPingMs < server.quietPingMs, 'but before its server')
+  t.equal(linkLimits.burstGapMs, 15_000, 'released sidecars, which ping after 10 and 25 s, are told apart too')
+})
+
+t.test('late pings after a single call cause no connections or reverse sessions', async t => {
+  // A pause of 1.5 s makes a connection congested, and one of 2.5 s also makes it silent.
+  for (const pauseMs of [1500, 2500]) {
+    const seen = await SimulatedLink.run(reverse, async link => {
+      await link.wait(untilQuietMs)
+      await link.callFor(3000, 3000)
+      const before = link.dialsOf('web') + link.dialsOf('westGateway')
+      for (let ms = 0; ms < 45_000; ms += pauseMs + 200) {
+        link.beginPause('api', pauseMs)
+        await link.wait(pauseMs + 200)
+      }
+      return { dials: link.dialsOf('web') + link.dialsOf('westGateway') - before, sessions: link.sessions }
+    })
+    t.strictSame(seen, { dials: 0, sessions: 1 }, `with pauses of ${pauseMs} ms`)
+  }
+})

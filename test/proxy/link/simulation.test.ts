@@ -37,3 +37,14 @@ t.test('late pings after a single call cause no connections or reverse sessions'
     t.strictSame(seen, { dials: 0, sessions: 1 }, `with pauses of ${pauseMs} ms`)
   }
 })
+
+t.test('idle pooled connections cause no reverse sessions when their sidecars retire them', async t => {
+  const counts = await SimulatedLink.run(reverse, async link => {
+    for (let i = 0; i < 3; i += 1) await link.connect('db')
+    await link.wait(untilQuietMs)
+    const seen = new Set<number>()
+    for (let ms = 0; ms < 200_000; ms += 1000) await link.wait(1000).then(() => seen.add(link.sessions))
+    return [...seen]
+  })
+  t.strictSame(counts, [1])
+})

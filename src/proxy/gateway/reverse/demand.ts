@@ -3,7 +3,7 @@ import { isIdleAfter } from '../../link/health.ts'
 import { reverseLimits } from './limits.ts'
 
 /**
- * A link without calls is `quiet`. From its next call, it is `light` until it carries a second connection or bulk data. A vendor that calls
+ * A link without calls is `quiet`. From its next call, it is `light` until a second connection opens or it carries bulk data. A vendor that calls
  * each of its customers once would otherwise get the `full` number of sessions from all of them.
  */
 export type Demand = 'quiet' | 'light' | 'full'
@@ -13,13 +13,14 @@ export interface DemandFacts {
   peerWaits: boolean
   ageMs: number
   hasCalls: boolean
-  streams: number
+  /** A stream was opened beside another. Older streams do not count, because they could not move to new sessions. */
+  hasSecondStream: boolean
   hasBulkData: boolean
 }
 
-export function nextDemand(before: Demand, { peerWaits, ageMs, hasCalls, streams, hasBulkData }: DemandFacts): Demand {
+export function nextDemand(before: Demand, { peerWaits, ageMs, hasCalls, hasSecondStream, hasBulkData }: DemandFacts): Demand {
   if (!hasCalls && peerWaits && isIdleAfter(ageMs)) return 'quiet'
-  return before !== 'full' && streams <= 1 && !hasBulkData ? 'light' : 'full'
+  return before !== 'full' && !hasSecondStream && !hasBulkData ? 'light' : 'full'
 }
 
 /** Behind a load balancer, it takes several sessions to reach all `gateways`. */

@@ -144,7 +144,7 @@ export class DialledSessions implements Watched {
       peerWaits: this.#peerWaits,
       ageMs: nowMs - this.#startedMs,
       hasCalls: !this.#activity.check(nowMs),
-      streams: this.#activity.streams,
+      hasSecondStream: this.#activity.hasSecondStream,
       hasBulkData: [...this.#sessions].some(({ session }) => session.link.isBusy),
     })
     if (this.#demand === before) return

@@ -13,14 +13,13 @@ const maxPingBytes = 50
 export class StreamActivity {
   /** The last time at which a stream was active. */
   activeAtMs = -Infinity
+  /** A stream was opened beside another since all were last inactive. */
+  hasSecondStream = false
   readonly #streams = new ChurnMap<MuxStream, { bytesRead: number; readAtMs: number; burstBytes: number }>()
-
-  get streams(): number {
-    return this.#streams.size
-  }
 
   add(stream: MuxStream, nowMs: number): void {
     this.activeAtMs = nowMs
+    this.hasSecondStream ||= this.#streams.size > 0
     this.#streams.set(stream, { bytesRead: 0, readAtMs: nowMs, burstBytes: Infinity })
     stream.once('close', () => this.#streams.delete(stream))
   }
@@ -36,6 +35,8 @@ export class StreamActivity {
       }
       if (seen.burstBytes > maxPingBytes) this.activeAtMs = nowMs
     }
-    return nowMs - this.activeAtMs >= burstGapMs
+    const isInactive = nowMs - this.activeAtMs >= burstGapMs
+    if (isInactive) this.hasSecondStream = false
+    return isInactive
   }
 }

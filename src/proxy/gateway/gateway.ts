@@ -168,13 +168,12 @@ export class Gateway {
     this.#guests = new GuestTerminators({ ...options, admit })
     this.#quotas = new GatewayQuotas(options.quotaCounters ?? new QuotaCounters(), this.#limits.maxConnections, options.metrics.limits)
     this.#dialer = new RouteDialer(options.metrics, this.#limits, options.logger)
-    const onStream = (stream: MuxStream, peer: string) => this.#acceptStream(stream, peer)
     const { firstWorker } = options
     this.#reverse = new ReverseSessions({
       acceptsSessions: firstWorker?.isThisProcess !== false,
       reportWay: () => {},
       ...options,
-      onStream,
+      onStream: this.#acceptStream.bind(this),
     })
     if (firstWorker) firstWorker.onConnection = (socket, state) => this.#acceptPassed(socket, state)
     this.#clients = (options.connections ?? new ConnectionRegistry(options.metrics.gauges.open)).group('gateway')
@@ -333,7 +332,7 @@ export class Gateway {
   }
 
   /** Accepts a stream of a reverse session. The peer is already authenticated, so the stream may use only the names exported to that peer. */
-  #acceptStream(stream: MuxStream, peer: string): void {
+  #acceptStream(stream: MuxStream, peer: string, onHello: (hello: Buffer) => void): void {
     const { remoteAddress, remotePort } = stream.session.socket as Socket
     const open = this.#streams.get(peer) ?? 0
     if (open >= reverseLimits.streamsPerPeer) {
@@ -348,7 +347,10 @@ export class Gateway {
       const route = this.#plan!.wan.get(sni)
       return route?.scope === 'exported' && route.peer === peer ? route : undefined
     }
-    this.#readName(stream, (hello, sni) => void this.#forward(stream, lookUp, hello, sni))
+    this.#readName(stream, (hello, sni) => {
+      onHello(hello)
+      void this.#forward(stream, lookUp, hello, sni)
+    })
   }
 
   /** Applies the connection limit, evicting an unverified connection if possible. Returns false if `client` was refused. */

@@ -48,3 +48,15 @@ t.test('idle pooled connections cause no reverse sessions when their sidecars re
   })
   t.strictSame(counts, [1])
 })
+
+t.test('a few bytes every 20 s on a connection without multiplexing keep its link active', async t => {
+  // Twelve bytes have the length of a ping.
+  for (const bytes of [1, 12]) {
+    const sessions = await SimulatedLink.run({ ...reverse, tcpMultiplexing: false }, async link => {
+      const socket = await link.connect('db')
+      for (let ms = 0; ms < untilQuietMs; ms += 20_000) await link.call(socket, bytes).then(() => link.wait(20_000))
+      return link.sessions
+    })
+    t.equal(sessions, 4, `with ${bytes} bytes`)
+  }
+})

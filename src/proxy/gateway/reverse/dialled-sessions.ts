@@ -27,7 +27,7 @@ export interface DialledOptions {
   outageToleranceMs: () => number | undefined
   /** Called with the connection of each session, before the session is created. */
   onSocket?: (socket: TLSSocket) => void
-  onStream: (stream: MuxStream) => void
+  onStream: (stream: MuxStream, onHello: (hello: Buffer) => void) => void
   /** Called once, when this set of sessions is closed, or is retired and its last session has ended. */
   onEnd: () => void
 }
@@ -193,10 +193,7 @@ export class DialledSessions implements Watched {
       limits: sessionLimits,
       profile: linkProfiles.reverseDialler,
       timers,
-      onStream: stream => {
-        this.#activity.add(stream, performance.now())
-        onStream(stream)
-      },
+      onStream: stream => onStream(stream, this.#activity.add(stream, performance.now())),
       use: () => ({ isIdle: this.#demand === 'quiet' }),
       onQuiet: () => (this.#peerWaits = true),
       outageToleranceMs,

@@ -37,8 +37,8 @@ export interface ReverseOptions {
   partners?: PartnerLimits
   /** False in every worker but the first. The other workers pass incoming sessions, and the connections that need one, to the first. */
   acceptsSessions: boolean
-  /** A peer has opened a stream on a session that this gateway dialled. */
-  onStream: (stream: MuxStream, peer: string) => void
+  /** A peer has opened a stream on a session that this gateway dialled. Pass its ClientHello to `onHello`. */
+  onStream: (stream: MuxStream, peer: string, onHello: (hello: Buffer) => void) => void
   reportWay: (peer: string, way: PeerWay) => void
 }
 
@@ -226,7 +226,7 @@ export class ReverseSessions {
           failures: this.#failures,
           tls: () => this.#tlsOf(peer),
           outageToleranceMs: () => this.#outageToleranceMs,
-          onStream: stream => this.#options.onStream(stream, name),
+          onStream: (stream, onHello) => this.#options.onStream(stream, name, onHello),
           onSocket: socket => this.#options.partners?.charge(name, socket),
           onEnd: () => dialled.delete(address),
         })

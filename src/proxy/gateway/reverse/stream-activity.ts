@@ -4,24 +4,28 @@
  * active, even if it is silent, because its client may send a call at any time.
  */
 import { ChurnMap } from '../../../lib/collections/churn.ts'
+import { ownProtocols } from '../../identity/tls.ts'
 import { linkLimits } from '../../link/timing.ts'
 import type { MuxStream } from '../../mux/stream.ts'
 
-/** A TLS record with one ping or its answer. */
-const maxPingBytes = 50
+/** The lengths of a TLS record with one ping or its answer: a yamux or HTTP/2 frame, plus the overhead of TLS 1.3 or of a cipher of TLS 1.2. */
+const pingRecordBytes = new Set([12, 17].flatMap(frame => [22, 21, 29].map(overhead => frame + overhead)))
 
 export class StreamActivity {
   /** The last time at which a stream was active. */
   activeAtMs = -Infinity
   /** A stream was opened beside another since all were last inactive. */
   hasSecondStream = false
-  readonly #streams = new ChurnMap<MuxStream, { bytesRead: number; readAtMs: number; burstBytes: number }>()
+  readonly #streams = new ChurnMap<MuxStream, { bytesRead: number; readAtMs: number; burstBytes: number; mayPing: boolean }>()
 
-  add(stream: MuxStream, nowMs: number): void {
+  /** Returns a callback for the stream's ClientHello, which shows whether the client is a sidecar that multiplexes. */
+  add(stream: MuxStream, nowMs: number): (hello: Buffer) => void {
     this.activeAtMs = nowMs
     this.hasSecondStream ||= this.#streams.size > 0
-    this.#streams.set(stream, { bytesRead: 0, readAtMs: nowMs, burstBytes: Infinity })
+    const seen = { bytesRead: 0, readAtMs: nowMs, burstBytes: Infinity, mayPing: false }
+    this.#streams.set(stream, seen)
     stream.once('close', () => this.#streams.delete(stream))
+    return hello => (seen.mayPing = ownProtocols.some(name => hello.includes(name)))
   }
 
   /** Call this periodically. Returns true if no stream has been active lately. */
@@ -33,7 +37,7 @@ export class StreamActivity {
         seen.bytesRead = bytesRead
         seen.readAtMs = nowMs
       }
-      if (seen.burstBytes > maxPingBytes) this.activeAtMs = nowMs
+      if (!seen.mayPing || !pingRecordBytes.has(seen.burstBytes)) this.activeAtMs = nowMs
     }
     const isInactive = nowMs - this.activeAtMs >= burstGapMs
     if (isInactive) this.hasSecondStream = false

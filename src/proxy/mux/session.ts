@@ -25,8 +25,8 @@ export interface MuxOptions {
   onStream?: (stream: MuxStream) => void
   /** Called when the other side accepts no new streams. */
   onGoAway?: () => void
-  /** Called once, after every stream was closed. */
-  onClose?: () => void
+  /** Called once, after every stream was closed. `hadStreams` is true if the end of the session has closed any. */
+  onClose?: (hadStreams: boolean) => void
   /** The default is that of a sidecar in this role. */
   profile?: LinkProfile
   /** Called at each check. It adds to the session's own facts, or replaces them. */
@@ -550,11 +550,12 @@ export class MuxSession implements Watched, BufferingSession {
     this.closed = true
     this.timers.delete(this)
     this.waiting.clear()
+    const hadStreams = this.streams.size > 0
     for (const stream of this.streams.values()) {
       if (hard && !stream.lingers) stream.discard()
       else stream.resetByPeer()
     }
     this.streams.clear()
-    this.options.onClose?.()
+    this.options.onClose?.(hadStreams)
   }
 }

@@ -60,3 +60,16 @@ t.test('a few bytes every 20 s on a connection without multiplexing keep its lin
     t.equal(sessions, 4, `with ${bytes} bytes`)
   }
 })
+
+t.test("after a NAT's address changes, the pooled connections of all services fail within 15 s", async t => {
+  const outcomes = await SimulatedLink.run(reverse, async link => {
+    // Two services use two sessions, although the quiet link wants only one.
+    const pool = [await link.connect('api'), await link.connect('db')]
+    await link.wait(untilQuietMs)
+    link.changeAddress()
+    const calls = [await link.call(pool[0]), await link.call(pool[1])]
+    await link.wait(15_000)
+    return calls.map(({ isAnswered }) => isAnswered)
+  })
+  t.strictSame(outcomes, [false, false])
+})

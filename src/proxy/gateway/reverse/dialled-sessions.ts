@@ -50,8 +50,8 @@ const refusedWithinMs = 1000
 export class DialledSessions implements Watched {
   readonly #options: DialledOptions
   readonly #sessions = new Set<Dialled>()
-  /** Numbers of lost sessions that the peer may still believe to be open. */
-  #lost: number[] = []
+  /** Lost sessions that the peer may still believe to be open, those with streams first. Each dial tells the peer of one. */
+  #lost: { number: number; hadStreams: boolean }[] = []
   #gateways = 0
   readonly #activity = new StreamActivity()
   readonly #startedMs = performance.now()
@@ -131,7 +131,7 @@ export class DialledSessions implements Watched {
       isDialling: this.#dialling > 0,
       jitter: this.#jitter,
     })
-    if (nowMs - this.#dialledMs >= afterMs) this.#dial(this.#lost[0] ?? 0)
+    if (nowMs - this.#dialledMs >= afterMs) this.#dial(this.#lost[0]?.number)
   }
 
   get #wanted(): number {
@@ -162,13 +162,18 @@ export class DialledSessions implements Watched {
     return [...this.#sessions].filter(({ session, renewAtMs }) => isUsable(session) && (session.proofs.isAgreed || Date.now() < renewAtMs))
   }
 
-  /** Dials all missing sessions at once. */
-  #fill(): void {
-    const missing = this.#wanted - this.#good().length
-    for (let i = this.#dialling; i < missing && !this.#isClosed; i++) this.#dial(this.#lost[i] ?? 0)
+  /** A lost session with streams needs a dial even if no session is wanted in its place, or its callers would wait until it is dead. */
+  get #missing(): number {
+    if (this.#wanted === 0) return 0
+    return Math.max(this.#wanted - this.#good().length, this.#lost.filter(each => each.hadStreams).length)
   }
 
-  #dial(replaces: number): void {
+  /** Dials all missing sessions at once. */
+  #fill(): void {
+    for (let i = this.#dialling; i < this.#missing && !this.#isClosed; i++) this.#dial(this.#lost[i]?.number)
+  }
+
+  #dial(replaces = 0): void {
     const { at, tls } = this.#options
     const name = { gateway, number: ++lastNumber, replaces }
     const used = tls()
@@ -179,7 +184,7 @@ export class DialledSessions implements Watched {
       if (!dialled.ok) return this.#failed(dialled)
       const server = this.#isClosed || this.#wanted === 0 ? undefined : gatewayOf(dialled.stream, tls().roots)
       if (server === undefined || dialled.stream.alpnProtocol !== sessionProtocol) return void dialled.stream.destroy()
-      this.#lost = this.#lost.filter(each => each !== replaces)
+      this.#lost = this.#lost.filter(each => each.number !== replaces)
       const session = this.#add(dialled.stream, name.number, Math.min(server.validUntilMs, used.identity.validBeforeMs))
       renewDialled(session, server, this.#options)
     })
@@ -198,7 +203,7 @@ export class DialledSessions implements Watched {
       onQuiet: () => (this.#peerWaits = true),
       outageToleranceMs,
       onGoAway: () => this.#fill(),
-      onClose: () => this.#closed(dialled),
+      onClose: hadStreams => this.#closed(dialled, hadStreams),
     })
     if (this.#demand === 'quiet') session.announceQuiet(true)
     session.link.ping()
@@ -209,16 +214,17 @@ export class DialledSessions implements Watched {
     this.#sessions.add(dialled)
     if (this.#isRefused) return session
     // Replace the other lost sessions now: dials that are still pending began while the peer was unreachable.
-    for (const replaces of this.#lost.splice(0, Math.max(0, this.#wanted - this.#good().length))) this.#dial(replaces)
+    for (const lost of this.#lost.splice(0, this.#missing)) this.#dial(lost.number)
     return session
   }
 
-  #closed(dialled: Dialled): void {
+  #closed(dialled: Dialled, hadStreams: boolean): void {
     const { session, number, openedMs } = dialled
     this.#sessions.delete(dialled)
-    if (this.#isClosed || session.leaving) return
+    if (this.#isClosed || (session.leaving && !hadStreams)) return
     if (performance.now() - openedMs < refusedWithinMs) return this.#trouble(session.fault || 'it closes the session at once', true)
-    this.#lost = [...this.#lost, number].slice(-reverseLimits.sessionsPerPeer)
+    this.#lost = [...this.#lost, { number, hadStreams }].slice(-reverseLimits.sessionsPerPeer)
+    this.#lost.sort((a, b) => Number(b.hadStreams) - Number(a.hadStreams))
     if (session.fault !== '' && session.fault !== 'silent') return this.#trouble(`it violates the protocol: ${session.fault}`, true)
     if (session.fault === 'silent') this.#options.failures.report('warn', '', `closed a silent reverse session with ${this.#options.peer}`)
     // The failure that broke this session has probably broken the others, so ping them.

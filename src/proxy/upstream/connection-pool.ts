@@ -22,6 +22,8 @@ export interface PoolDialer<Lease, Stream> {
    * last.
    */
   pick(attempts: RequestAttempts, fresh: boolean): Endpoint | ConnectFailure
+  /** Waits briefly for an endpoint to answer again after timeouts. Resolves with false if none does. */
+  awaitReturn?(): Promise<boolean>
   /** True if the endpoint was recently unreachable. Only a new connection shows whether it is back. */
   needsNewConnection?(endpoint: Endpoint): boolean
   /**
@@ -81,6 +83,8 @@ export interface PoolGateways {
 /** The action to take on an open connection when the plan changes. */
 export type Verdict = 'keep' | 'drain' | 'close'
 
+type Acquired<Lease> = Lease | ConnectFailure | Promise<Lease | ConnectFailure>
+
 interface Waiter<Lease> {
   attempts: RequestAttempts
   attemptId: number
@@ -92,7 +96,9 @@ interface Waiter<Lease> {
   dial: Dial | undefined
   /** Number of connections that were opened for this request. */
   dials: number
-  resolve: (got: Lease | ConnectFailure) => void
+  /** The dial began before the request, so its timeout does not show that the endpoint is still unreachable. */
+  hasJoined: boolean
+  resolve: (got: Acquired<Lease>) => void
 }
 
 const poolClosed: ConnectFailure = { reset: 'remote connection failure' }
@@ -148,10 +154,17 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
    * Returns a connection, or a stream of one, for the next attempt of a request; synchronously if one is ready. If the attempt ends while
    * it waits, the promise stays pending. `fresh`: the last attempt broke, so the stream must not have carried a request before.
    */
-  acquire(attempts: RequestAttempts, fresh = false): Lease | ConnectFailure | Promise<Lease | ConnectFailure> {
+  acquire(attempts: RequestAttempts, fresh = false): Acquired<Lease> {
     const endpoint = this.#dialer.pick(attempts, fresh)
-    if ('reset' in endpoint) return endpoint
+    if ('reset' in endpoint) return this.#unlessReturned(attempts, endpoint)
     return this.#take(endpoint, attempts, fresh) ?? this.#wait(endpoint, attempts)
+  }
+
+  /** Fails a request for a timeout that it has not waited for itself, unless an endpoint turns out to be back. */
+  #unlessReturned(attempts: RequestAttempts, failure: ConnectFailure): Acquired<Lease> {
+    const { attemptId } = attempts
+    if (failure.reset !== 'connection timeout' || attempts.routing?.hasReachableTarget || !this.#dialer.awaitReturn) return failure
+    return this.#dialer.awaitReturn().then(isBack => (isBack && attempts.attemptId === attemptId ? this.acquire(attempts) : failure))
   }
 
   /**
@@ -213,7 +226,15 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     const refused = this.#dialer.beginPending?.()
     if (refused !== undefined) return refused
     return new Promise(resolve => {
-      const waiter: Waiter<Lease> = { attempts, attemptId: attempts.attemptId, endpoint, dial: undefined, dials: 0, resolve }
+      const waiter: Waiter<Lease> = {
+        attempts,
+        attemptId: attempts.attemptId,
+        endpoint,
+        dial: undefined,
+        dials: 0,
+        hasJoined: false,
+        resolve,
+      }
       this.#line.add(waiter)
       attempts.cancelWait = () => this.#leave(waiter)
       this.#dialFor(waiter)
@@ -230,6 +251,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     // address has an open connection, and is thus not likely to be dead.
     const hasRoom = ({ waiting, isExtra }: Dial) => waiting < address.expectedRequests && (!isExtra || address.isConnected)
     let dial: Dial | 'later' | ConnectFailure = address.dials.find(hasRoom) ?? 'later'
+    waiter.hasJoined = dial !== 'later'
     if (dial === 'later' && address.mayDial) dial = this.#dial(waiter.endpoint, false, waiter.attempts.hash)
     if (dial === 'later') {
       waiter.dial = undefined
@@ -295,7 +317,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       const connection = this.#dialer.needsNewConnection?.(waiter.endpoint) === true ? undefined : address.choose(false)
       if (connection !== undefined && this.#serve(waiter, connection)) continue
       if (dial.isExtra) this.#dialFor(waiter)
-      else this.#resolve(waiter, failure)
+      else this.#resolve(waiter, waiter.hasJoined ? this.#unlessReturned(waiter.attempts, failure) : failure)
     }
     this.dialForWaiting()
   }
@@ -331,7 +353,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     return true
   }
 
-  #resolve(waiter: Waiter<Lease>, got: Lease | ConnectFailure): void {
+  #resolve(waiter: Waiter<Lease>, got: Acquired<Lease>): void {
     this.#leave(waiter)
     waiter.resolve(got)
   }

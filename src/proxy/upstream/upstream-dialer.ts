@@ -69,6 +69,7 @@ export interface DialerParts {
 interface DialerOwner {
   outlier: Outlier
   isQuiet(): boolean
+  awaitReturn(): Promise<boolean>
   failed(endpoint: Endpoint, timedOut: boolean, detail: string): void
   /** Takes over a connection that lost a race. */
   surplus(late: { ok: true; stream: Socket; endpoint: Endpoint; target: TlsTarget }): void
@@ -227,6 +228,8 @@ export class UpstreamDialer {
     })
     if (won) return won
     if (this.#mayBeMoving(failure)) return delay(gatewayMove.retryMs).then(() => this.dial(undefined, hash))
+    const hasTriedNone = attempts === 1
+    if (hasTriedNone && (await this.#owner.awaitReturn())) return this.dial(undefined, hash)
     return { ok: false, failure: failure ? { reset: failure.reset } : this.noEndpoint }
   }
 

@@ -18,6 +18,7 @@ import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { linkLimits } from '../link/timing.ts'
 import type { MuxStream } from '../mux/stream.ts'
+import { headStartMs } from './dial-race.ts'
 import { Probes } from './probes.ts'
 import { ConnectionPool, type Opened, type PoolDialer, type Verdict } from './connection-pool.ts'
 import { Http1Connection } from './http1-connection.ts'
@@ -90,11 +91,12 @@ export class Upstream {
     this.#dialer = new UpstreamDialer(plan, identity, parts, {
       outlier,
       failed: (endpoint, timedOut, detail) => this.#failed(endpoint, timedOut, detail),
+      awaitReturn: () => this.#awaitReturn(),
       isQuiet: () => this.#pool.isQuiet,
       surplus: late =>
         this.#beginPooled() ? this.#keep(this.#countPooled(late).stream, late.endpoint, late.target) : late.stream.destroy(),
     })
-    this.#probes = new Probes(outlier, address => void this.#probe(address))
+    this.#probes = new Probes(outlier, address => this.#probe(address))
     metrics.gauges.ejected.set(name, () => outlier.ejected)
     this.#gauges = metrics.gauges
     this.#showTier()
@@ -306,6 +308,7 @@ export class Upstream {
         (fresh ? this.#dialer.pick(attempts.tried, attempts.hash) : undefined) ??
         this.#dialer.pick(noneTried, attempts.hash) ??
         this.#dialer.noEndpoint,
+      awaitReturn: () => this.#awaitReturn(),
       needsNewConnection: endpoint => outlier.doubts(endpoint),
       beginConnection: () => {
         if (this.#beginPooled()) return 'begun'
@@ -356,6 +359,18 @@ export class Upstream {
     }
     this.#dialer.reached(endpoint, stream)
     return { ok: true, stream, endpoint }
+  }
+
+  /** Resolves with true if an endpoint answers again, after connecting to all has timed out. */
+  async #awaitReturn(): Promise<boolean> {
+    const { picker, isReverse, resource } = this.#plan
+    const { outlier } = this.limits
+    const endpoint = picker.pick()
+    if (endpoint === undefined || !outlier.doubts(endpoint)) return false
+    // The local gateway may have to wait for the peer's next dial. It refuses the probe if it expects none.
+    const waitMs = isReverse ? resource.connectTimeoutMs : headStartMs(this.#dialer.gateways?.distances.rttOf(endpoint), 3)
+    await this.#probes.awaitNext(addressOf(endpoint), waitMs)
+    return outlier.reaches(this.#plan.endpoints)
   }
 
   /** Tries an address that could not be reached. The connection is kept for the next request. */

@@ -73,3 +73,22 @@ t.test("after a NAT's address changes, the pooled connections of all services fa
   })
   t.strictSame(outcomes, [false, false])
 })
+
+t.test('calls that begin after an outage on a quiet link succeed', async t => {
+  for (const way of ['direct', 'reverse'] as const)
+    for (const [protocol, outageMs] of [
+      ['http', 14_000],
+      ['tcp', 20_000],
+    ] as const) {
+      const failed = await SimulatedLink.run({ way, protocol }, async link => {
+        await link.callFor(1000)
+        await link.wait(untilQuietMs)
+        link.beginOutage(outageMs)
+        await link.callFor(outageMs)
+        const calls = await link.callFor(5000, 250)
+        await link.wait(10_000)
+        return calls.filter(({ isAnswered }) => !isAnswered).length
+      })
+      t.equal(failed, 0, `${protocol}, ${way}`)
+    }
+})

@@ -126,7 +126,9 @@ export class AcceptedSessions {
   #expectReplacement({ isQuiet, session }: Accepted): void {
     // If the peer also has a busy session, its callers should fail over at once.
     if (!isQuiet || session.leaving || !this.isQuiet) return
-    this.#replacedByMs = Math.max(this.#replacedByMs, performance.now() - session.link.silentForMs + linkLimits.redialWaitMs)
+    // After an outage, a quiet peer takes seconds to dial again. Calls wait for that if the outage was a tolerable one.
+    const outageMs = session.link.isStalled ? (this.#outageToleranceMs() ?? linkLimits.outageToleranceMs) : 0
+    this.#replacedByMs = Math.max(this.#replacedByMs, performance.now() - session.link.silentForMs + outageMs + linkLimits.redialWaitMs)
   }
 
   #openOnBest(service: string): MuxStream | NoStream {

@@ -92,3 +92,8 @@ t.test('calls that begin after an outage on a quiet link succeed', async t => {
       t.equal(failed, 0, `${protocol}, ${way}`)
     }
 })
+
+t.test('no call arrives twice, an idle link gains no sessions, and calls resume in time', { timeout }, async t => {
+  for (let seed = runSeed; seed < runSeed + (isDeep ? 270 : 9); seed += 1)
+    t.strictSame((await simulate(seed)).violations, [], `seed ${seed}`)
+})

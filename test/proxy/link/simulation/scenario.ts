@@ -8,13 +8,10 @@ const protocols = ['tcp', 'http', 'http2'] as const
 const faultKinds = ['outage', 'address change', 'pause'] as const
 const rounds = 4
 
-interface Fault {
-  kind: (typeof faultKinds)[number]
-  endMs: number
-}
-
 /** From this time after the end of a fault, every new call succeeds. */
-const resumeMs: Record<Fault['kind'], number> = { outage: 5000, 'address change': 15_000, pause: 5000 }
+const resumeMs = { outage: 1000, 'address change': 15_000, pause: 1000 }
+/** The same for a peer behind NAT, after an outage beyond the tolerance. */
+const redialMs = 6000
 /** The longest wait of such a call. After a quiet time, it may wait for a new reverse session. */
 const maxWaitMs = 30_000
 
@@ -45,14 +42,14 @@ export function simulate(seed: number): Promise<{ violations: string[]; trace: s
       if (kind === 'outage') link.beginOutage(ms)
       else if (kind === 'pause') link.beginPause(paused, ms)
       else link.changeAddress()
-      const fault: Fault = { kind, endMs: world.nowMs + ms }
+      const resumedMs = world.nowMs + ms + (setup.way === 'reverse' && ms > 30_000 ? redialMs : resumeMs[kind])
       if (isIdle) {
         await link.wait(ms + 45_000)
         if (link.sessions > Math.max(1, sessions))
           violations.push(`an idle link went from ${sessions} to ${link.sessions} sessions, at ${world.nowMs} ms`)
       }
-      const made = await link.callFor(isIdle ? 2000 : ms + resumeMs[kind] + 5000)
-      mustSucceed.push(...made.filter(({ startMs }) => startMs >= fault.endMs + resumeMs[kind]))
+      const made = await link.callFor(isIdle ? 2000 : resumedMs - world.nowMs + 5000)
+      mustSucceed.push(...made.filter(({ startMs }) => startMs >= resumedMs))
       await link.wait(maxWaitMs)
       for (const socket of pool) await world.on(undefined, () => socket.destroy())
     }

@@ -50,6 +50,8 @@ export interface PoolDialer<Lease, Stream> {
   stalled?(endpoint: Endpoint): void
   /** Called with true when every connection to the address has an overdue ping, and with false when that is no longer so. */
   silent?(address: string, isSilent: boolean): void
+  /** Called periodically while the pool has connections. */
+  checked?(): void
   /** Called periodically. Returns true while calls on a silent connection wait for another path to their server. */
   fenceSilent?(): boolean
   /** Called when a server has closed a multiplexed connection, or announced that it will. */
@@ -454,6 +456,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   check(nowMs: number): void {
+    this.#dialer.checked?.()
     const replaceBeforeMs = this.#dialer.replaceBeforeMs?.() ?? 0
     const gateways = this.#dialer.gateways?.()
     // Spare connections are watched as closely as those in use, so that they are ready for a failover.

@@ -188,10 +188,15 @@ export class UpstreamDialer {
     return this.#owner.outlier.pick((this.gateways ?? this.#plan).picker, tried, this.#plan.resource.connectTimeoutMs, hash)
   }
 
-  /** True if no call has picked an endpoint for a while. The time counts from the first question after that call, so calls read no clock. */
-  isIdle(): boolean {
+  /** Records the time of recent calls, so that they need not read the clock. Call it periodically. */
+  sampleUse(): void {
     if (this.#hasPicked) this.#pickedAtMs = performance.now()
     this.#hasPicked = false
+  }
+
+  /** True if no call has picked an endpoint for a while. */
+  isIdle(): boolean {
+    this.sampleUse()
     return performance.now() - this.#pickedAtMs >= probeLimits.idleMs
   }
 

@@ -325,6 +325,7 @@ export class Upstream {
       lost: endpoint => this.#failed(endpoint, true, 'an open connection went silent'),
       stalled: endpoint => this.limits.stalled(endpoint),
       silent: (address, isSilent) => outlier.silent(address, isSilent),
+      checked: () => this.#dialer.sampleUse(),
       fenceSilent: () => this.#siblings.fenceSilent(),
       replaceBeforeMs: () => this.#redeal.beforeMs,
       drainedByServer: () => this.#redeal.lost(),

@@ -49,6 +49,18 @@ t.test('idle pooled connections cause no reverse sessions when their sidecars re
   t.strictSame(counts, [1])
 })
 
+t.test('a stalled connection of an idle pool causes no probe', async t => {
+  const dials = await SimulatedLink.run(reverse, async link => {
+    await link.connect('db')
+    await link.wait(untilQuietMs)
+    const before = link.dialsOf('web')
+    link.beginPause('db', 35_000)
+    await link.wait(45_000)
+    return link.dialsOf('web') - before
+  })
+  t.equal(dials, 0)
+})
+
 t.test('a few bytes every 20 s on a connection without multiplexing keep its link active', async t => {
   // Twelve bytes have the length of a ping.
   for (const bytes of [1, 12]) {

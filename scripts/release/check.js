@@ -20,6 +20,7 @@ const needs = {
   busybox: ['command -v busybox && ! ldd "$(command -v busybox)"', 'busybox-static'],
   podman: ['command -v podman && command -v podman-compose', 'podman and podman-compose'],
   consul: ['command -v "${CONSUL_BIN:?}"', 'CONSUL_BIN'],
+  lintian: ['command -v lintian', 'lintian'],
   actionlint: ['command -v actionlint', 'actionlint'],
 }
 
@@ -31,6 +32,7 @@ const steps = {
   artefacts: [isOfThisCommit, needs.release],
   archive: ['node scripts/test.js test/release/archive.ts', needs.release],
   packages: ['node scripts/test.js --deep test/release/packages.ts', needs.release, needs.root, needs.debian],
+  lintian: ['lintian --fail-on error .build/release/*.deb', needs.release, needs.lintian],
   glibc: ['test/release/old-glibc.sh .build/release/*.tar.xz "$TOOLCHAIN"', needs.release, needs.root, needs.sysroot, needs.busybox],
   workflow: ['actionlint', needs.actionlint],
   image: ['scripts/containers.sh ${BASE_IMAGE:+--build-arg BASE="$BASE_IMAGE"}', needs.root, needs.podman],

@@ -25,8 +25,8 @@ const copied = [
 ]
 const unused = [
   /^dist\/bin\/program\/cache$/,
-  /\.(?:map|cc|hh|inc)$/,
-  /^node_modules\/koffi\/(?:doc|vendor|lib|.*\/abi)$/,
+  /\.(?:map|cc|hh|inc|npmignore|gitattributes)$/,
+  /^node_modules\/koffi\/(?:doc|vendor|lib|cnoke\.cjs|.*\/abi)$/,
   /musl|\.abi\d+\./,
 ]
 
@@ -50,5 +50,6 @@ export async function assemble(directory, { nodePrefix, lmdb, isTestBuild }) {
   for (const name of ['sbom.cdx.json', 'THIRD-PARTY-LICENSES.txt']) symlinkSync(`dist/bin/${name}`, join(directory, name))
   if (isTestBuild) writeFileSync(join(directory, 'TEST-BUILD'), 'This is a test build of isthmus. Do not use it in production.\n')
   writeCompletions(directory)
-  run('chmod', ['-R', 'u+w,go=rX', directory])
+  run('chmod', ['-R', 'u+w,go=rX,g-s', directory])
+  run('find', [directory, '-type', 'f', '(', '-name', '*.node', '-o', '-name', '*.so*', ')', '-exec', 'chmod', 'a-x', '{}', '+'])
 }

@@ -6,7 +6,12 @@ import { manifest, run } from './checkout.js'
 import { architecture } from './inputs.js'
 
 const hooks = readFileSync(join(import.meta.dirname, 'hooks.sh'), 'utf8')
-const needrestartPath = '/etc/needrestart/conf.d/isthmus.conf'
+/** Where the .deb installs the files of the folder debian. */
+const debianFiles = {
+  copyright: '/usr/share/doc/isthmus/copyright',
+  'lintian-overrides': '/usr/share/lintian/overrides/isthmus',
+  'needrestart.conf': '/etc/needrestart/conf.d/isthmus.conf',
+}
 const description = 'A service mesh for sharing services between clusters. It includes its own Node.'
 
 /** Both package managers sort a tilde before the final version, and a test build before the release. */
@@ -44,16 +49,16 @@ export function packArchive({ directory, version, isTestBuild, level, output }) 
 export function packDeb(build) {
   const { version, revision, summary } = labelsOf(build)
   const tree = join(build.work, 'deb')
-  layOut(tree, build.directory, {
-    '/usr/share/zsh/vendor-completions/_isthmus': 'completions/_isthmus',
-    '/usr/share/doc/isthmus/copyright': 'LICENSE',
-  })
-  mkdirSync(join(tree, dirname(needrestartPath)), { recursive: true })
-  cpSync(join(import.meta.dirname, 'needrestart.conf'), join(tree, needrestartPath))
+  layOut(tree, build.directory, { '/usr/share/zsh/vendor-completions/_isthmus': 'completions/_isthmus' })
+  for (const [name, path] of Object.entries(debianFiles)) {
+    mkdirSync(join(tree, dirname(path)), { recursive: true })
+    writeFileSync(join(tree, path), readFileSync(join(import.meta.dirname, 'debian', name)))
+  }
+  const checksums = run('sh', ['-c', 'find opt usr -type f -print0 | sort -z | xargs -0 md5sum'], { cwd: tree })
   const control = `Package: isthmus
 Version: ${version}-${revision}
 Architecture: ${architecture.deb}
-Maintainer: The isthmus maintainers
+Maintainer: The isthmus maintainers <${process.env.DEBEMAIL ?? 'no-address@isthmus.invalid'}>
 Section: net
 Priority: optional
 Installed-Size: ${parseInt(run('du', ['-sk', tree]), 10)}
@@ -65,7 +70,8 @@ Description: ${summary}
   const write = (name, text, mode) => writeFileSync(join(tree, 'DEBIAN', name), text, { mode })
   mkdirSync(join(tree, 'DEBIAN'))
   write('control', control, 0o644)
-  write('conffiles', `${needrestartPath}\n`, 0o644)
+  write('md5sums', `${checksums.trim()}\n`, 0o644)
+  write('conffiles', `${debianFiles['needrestart.conf']}\n`, 0o644)
   write('postinst', `${hooks}\n[ "$1" != configure ] || after_install 'dpkg --configure isthmus'\n`, 0o755)
   write('prerm', `${hooks}\nbefore_remove "$1"\n`, 0o755)
   run('dpkg-deb', ['--root-owner-group', '-Zxz', `-z${build.level}`, '--build', tree, build.output])

@@ -22,8 +22,8 @@ t.test('routes, commands, metrics and configuration keys are those of the progra
   t.equal(said, '')
 })
 
-t.test('docs/why.md has every code of an explanation, and no other', t => {
-  const page = readFileSync('docs/why.md', 'utf8')
+t.test('docs/api.md has every code of an explanation, and no other', t => {
+  const page = readFileSync('docs/api.md', 'utf8').split('\n## Codes of why\n')[1]!
   const cells = [...page.matchAll(/^\| (`.*?) \|/gm)].flatMap(match => [...match[1]!.matchAll(/`([a-z-]+)`/g)].map(each => each[1]!))
   t.same(cells.toSorted(), whyCodes.toSorted())
   t.end()

@@ -2,9 +2,9 @@
  * Keeps full garbage collections out of a new proxy's requests. By default, V8 runs three in a process's first seconds: one at a low
  * initial heap limit, and two by its memory reducer. Each stalls requests for tens of milliseconds.
  *
- * The flags that prevent them work only on Node's command line, which isthmus does not control. Instead, one collection of the still empty
- * heap sets a higher limit, and keeps the memory reducer from starting. After the next full collection, V8's defaults apply again.
- * A Node without a start-up snapshot may have started its memory reducer already.
+ * The flags that prevent them work only on Node's command line, where they would also disable Node's own code cache and the return of idle
+ * memory. Instead, one collection of the still empty heap sets a higher limit, and keeps the memory reducer from starting. After the next
+ * full collection, V8's defaults apply again.
  */
 import { runInNewContext } from 'node:vm'
 import { startedMs } from './code-cache.ts'
@@ -21,6 +21,11 @@ const maxGrowthBytes = 80 * mebibyte
 const minMemoryLimitBytes = 256 * mebibyte
 /** A proxy is idle if it uses less CPU than this in such a period. */
 const idle = { seconds: 20, cpuMicros: 80_000 } as const
+
+/** A Node without a start-up snapshot has scheduled its memory reducer before the launcher runs. Node 20 has no flag that stops it. */
+const stopsReducer = () => parseInt(process.versions.node) >= 22 && !Reflect.get(process.config.variables, 'node_use_node_snapshot')
+/** V8's default is 2. It aborts if the number is lowered while the reducer runs, so do that only before the event loop starts. */
+const setReducerCollections = (count: number) => stopsReducer() && v8().setFlagsFromString(`--memory-reducer-gc-count=${count}`)
 
 /** Unlike `memoryUsage`, this needs neither /proc nor a free descriptor. */
 const peakBytes = () => process.resourceUsage().maxRSS * 1024
@@ -55,7 +60,7 @@ export function postponeCollection({ servesMany }: { servesMany: boolean }): Pro
 }
 
 interface Postponed {
-  collect(options?: { type: 'minor' }): void
+  collect(options?: { type: 'minor' } | { type: 'major'; flavor: 'last-resort' }): void
   hasCollected(): boolean
 }
 
@@ -66,6 +71,7 @@ function raiseLimit(): Postponed {
   setGrowth(firstGrowthPercent)
   collect()
   setGrowth(0)
+  setReducerCollections(0)
   // Only a full collection clears a weak reference.
   const marker = new WeakRef({})
   return { collect, hasCollected: () => marker.deref() === undefined }
@@ -86,7 +92,10 @@ function watchHeap(postponed: Postponed, growthPercent: number): void {
     if (!isIdle && !isLarge && !postponed.hasCollected()) return holdLimit()
     clearInterval(timer)
     setGrowth(isLarge ? largeHeapGrowthPercent() : growthPercent)
-    if (!postponed.hasCollected()) postponed.collect()
+    setReducerCollections(2)
+    // A stopped reducer starts again only after the heap has grown, so this collection must return the memory itself.
+    if (isIdle && stopsReducer()) postponed.collect({ type: 'major', flavor: 'last-resort' })
+    else if (!postponed.hasCollected()) postponed.collect()
   }, 1000).unref()
   holdLimit()
 }

@@ -2,7 +2,7 @@
 import { closeSync, openSync } from 'node:fs'
 import { readyChannel } from '../lib/ready-channel.ts'
 import { postponeCollection } from './proxy-heap.ts'
-import { hasUserFlag, v8, hasKnownFlags } from './v8.ts'
+import { tuneOptimizer } from './proxy-optimizer.ts'
 
 /** Opening this descriptor grows the table to twice as many entries. */
 const highestDescriptor = 256
@@ -16,17 +16,8 @@ export function runProxy(run: () => void, { servesMany }: { servesMany: boolean 
   // This runs after the channel's other subscriber has written the code cache, so V8's flags may change.
   void ready.then(() => {
     heap?.promote()
-    shortenOptimizerJobs()
+    tuneOptimizer()
   })
-}
-
-/**
- * Loop peeling, and from Node 24 on Maglev's inlining, cause bursts of compilation that can use up a low CPU limit, for code that is hardly
- * faster. Less inlining in TurboFan or later optimization would avoid more stalls, but both cost CPU for every request.
- */
-function shortenOptimizerJobs(): void {
-  if (!hasKnownFlags || hasUserFlag(/inlin|peeling/)) return
-  v8().setFlagsFromString('--no-turbo-loop-peeling --no-maglev-inlining')
 }
 
 /**

@@ -22,7 +22,7 @@ function install(script: string, prelude = '') {
   }
   async function run(args: string[], ...flags: string[]): Promise<string[]> {
     const { stdout } = await output(args, '--trace-gc', ...flags)
-    return (stdout.match(/Mark-Compact.*/g) ?? []).map(line => (line.includes('testing') ? 'forced' : 'natural'))
+    return (stdout.match(/Mark-Compact.*/g) ?? []).map(line => (/testing|last resort|low memory/.test(line) ? 'forced' : 'natural'))
   }
   return { run, output, caches: join(root, 'program', 'cache') }
 }
@@ -42,7 +42,7 @@ const ready = `require('node:diagnostics_channel').channel('${String(readyChanne
 /** Prints the optimizer's flags as they are set. */
 const printFlags = `${quickTime(20_000)}
   const v8 = require('node:v8'), { setFlagsFromString } = v8
-  v8.setFlagsFromString = flags => (/heap|gc/.test(flags) || console.log(flags), setFlagsFromString(flags))`
+  v8.setFlagsFromString = flags => (/heap|gc|filter/.test(flags) || console.log(flags), setFlagsFromString(flags))`
 
 t.test('a proxy collects before it loads, and not while its heap fills', async t => {
   const { run } = install(allocate)
@@ -52,7 +52,7 @@ t.test('a proxy collects before it loads, and not while its heap fills', async t
 })
 
 t.test('the postponed collection runs once the proxy is idle', async t => {
-  t.strictSame(await install(wait, quickTime(1000)).run(['sidecar']), ['forced', 'forced'], 'idle')
+  t.match((await install(wait, quickTime(1000)).run(['sidecar'])).join(), /^forced(?:,forced)+$/, 'idle')
   t.strictSame(await install(wait, quickTime(20_000)).run(['sidecar']), ['forced'], 'busy')
 })
 
@@ -62,7 +62,7 @@ t.test('growing memory ends the postponement in a busy proxy', async t => {
 })
 
 t.test("a gateway's heap grows less on a small host", async t => {
-  const printAllFlags = printFlags.replace('/heap|gc/', '/gc/')
+  const printAllFlags = printFlags.replace('heap|', '')
   const { output } = install(wait, `${printAllFlags}; process.constrainedMemory = () => 2 ** 30`)
   t.match((await output(['gateway'])).stdout, '--heap-growing-percent=20\n')
 })
@@ -112,4 +112,43 @@ t.test("the optimizer's jobs are shortened, unless the user's flag decides", asy
   t.equal(stderr, '', 'V8 knows every flag')
   t.equal((await output(['sidecar'], '--turbo-loop-peeling')).stdout, '', "the user's flag for peeling")
   t.equal((await output(['sidecar'], '--turbo-inlining')).stdout, '', "the user's flag for inlining")
+})
+
+const major = parseInt(process.versions.node)
+const hasSnapshot = Reflect.get(process.config.variables, 'node_use_node_snapshot') === true
+const skipsReducer = major < 22 && 'the test needs the flags of Node 22'
+
+t.test('a new proxy has no pending memory reducer, on any build of Node', { skip: skipsReducer }, async t => {
+  // The reducer first looks at the heap after 0.1 s instead of 8 s. The prelude keeps these flags from counting as the user's.
+  const { output } = install('setTimeout(() => {}, 500)', 'process.execArgv = []')
+  const { stdout, stderr } = await output(['sidecar'], '--trace-memory-reducer', '--gc-memory-reducer-start-delay-ms=1')
+  t.notMatch(stdout, /started GC|waiting for/, 'it neither collects nor looks again')
+  t.equal(stderr, '', 'V8 knows every flag')
+})
+
+t.test('an idle proxy returns its memory', { skip: skipsReducer || (hasSnapshot && 'is left to V8') }, async t => {
+  t.match((await install(wait, quickTime(1000)).output(['sidecar'], '--trace-gc')).stdout, 'Mark-Compact (reduce)')
+})
+
+t.test('TurboFan compiles only once a proxy has been busy', { skip: major < 24 && 'needs Maglev' }, async t => {
+  // Each phase calls the function often enough for TurboFan.
+  const script = `${ready}
+    const hot = each => each + 1
+    for (const utilization of [0.2, 0.9, 0.9]) {
+      performance.eventLoopUtilization = () => ({ utilization })
+      for (let i = 0; i < 30; i++) await new Promise(resolve => setTimeout(resolve, 1, Array(2000).fill(1).map(hot)))
+      console.log(eval('%ActiveTierIsTurbofan(hot)'))
+    }`
+  async function tiers(prelude: string, ...flags: string[]) {
+    const { output } = install(script, `${quickTime(20_000)}; performance.eventLoopUtilization = () => ({}); ${prelude}`)
+    return (await output(['sidecar'], '--allow-natives-syntax', '--no-concurrent-recompilation', ...flags)).stdout
+  }
+  t.match(await tiers(''), /^false\n.*\ntrue\n$/, 'by default')
+  t.match(await tiers('', '--turbofan'), /^true/, "with the user's flag")
+  t.match(await tiers("process.env.ISTHMUS_V8_TUNING = 'off'"), /^true/, 'without tuning')
+})
+
+t.test('ISTHMUS_V8_TUNING=off changes no flag', async t => {
+  const prelude = `${quickTime(1000)}; process.env.ISTHMUS_V8_TUNING = 'off'; require('node:v8').setFlagsFromString = console.log`
+  t.equal((await install(ready + wait, prelude).output(['gateway'])).stdout, '')
 })

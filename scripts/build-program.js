@@ -1,4 +1,4 @@
-// Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the three bundles of src/cli/main.ts in dist/bin/program that it chooses from.
+// Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the bundles of src/cli/main.ts in dist/bin/program that it chooses from.
 // They are CommonJS, one file each, because Node 20 has a code cache only for scripts.
 import { isAscii } from 'node:buffer'
 import { spawnSync } from 'node:child_process'
@@ -20,6 +20,7 @@ const otherCommands = own => (importer, path) => importer === 'cli/commands.js' 
 /** Whether a bundle leaves out a module that is imported on demand. A process keeps the whole text of its bundle in memory. */
 const leavesOut = {
   agent: () => false,
+  server: otherCommands(['cli/commands/agent/agent.js']),
   proxy: otherCommands(['cli/commands/sidecar.js', 'cli/commands/gateway.js', 'cli/commands/run.js', 'cli/commands/pod-proxy.js']),
   commands: (_, path) => [...agent, ...dev, ...proxies, ...kubernetes].includes(path),
 }

@@ -11,7 +11,7 @@ import { runProxy } from './proxy-runtime.ts'
 import { largeHeapGrowthPercent, mayTuneHeap, setGrowth } from './v8.ts'
 
 const bundles = new Map([
-  ['agent', 'agent'],
+  ['agent', 'server'],
   ['dev', 'agent'],
   ['sidecar', 'proxy'],
   ['gateway', 'proxy'],

@@ -10,6 +10,7 @@ const sourcesOf = (bundle: string) =>
 const unwanted = {
   commands: /agent\/server-agent|proxy\/proxy-base|grpc-js/,
   proxy: /src\/agent\/agent\.ts|commands\/kv|grpc-js|lmdb/,
+  server: /proxy\/proxy-base|commands\/up\/up/,
   agent: /zod\/v4\/locales\/de/,
 }
 

@@ -40,6 +40,10 @@ export class Fleet {
     createServer((_, response) => response.end('api')).listen(8080, '127.0.0.1')
   }
 
+  get program(): string[] {
+    return [process.execPath, join(this.#build, 'bin/isthmus.js')]
+  }
+
   get pids(): number[] {
     return roles.map(role => this.host.pid(role))
   }
@@ -113,7 +117,7 @@ export class Fleet {
 
   #start(line: string, prefix: string[] = []): Running {
     const env = { HOME: this.#home, ISTHMUS_DATA_DIR: this.host.directory }
-    const [program, ...words] = [...prefix, process.execPath, join(this.#build, 'bin/isthmus.js'), ...line.split(' ')]
+    const [program, ...words] = [...prefix, ...this.program, ...line.split(' ')]
     return start(program!, words, env)
   }
 

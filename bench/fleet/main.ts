@@ -2,7 +2,7 @@
  * What idle customers cost a vendor on `isthmus up`. Each customer has a share in both directions, and each share was called once. CPU and
  * PSS are those of the agent, the gateway and the sidecars; figures per customer are increases over the vendor with one.
  * `--customers 10,100,1000`; `--build OTHER/dist` runs beside this build, up to `--other-customers`. Needs root.
- * `--only trouble` and `--only recovery` run trouble.ts or recovery.ts instead.
+ * `--only customer`, `trouble` or `recovery` runs the file of that name instead.
  */
 import { spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
@@ -12,7 +12,9 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { forEachOf } from '../agent-under-test.ts'
 import { cpuMicros } from '../machine/process.ts'
+import { nodeBuild } from '../machine/programs.ts'
 import { quantile } from '../path/statistics.ts'
+import { measureCustomer } from './customer.ts'
 import { Fleet, probedCustomers } from './fleet.ts'
 import { MemoryLimit } from './memory-limit.ts'
 import { measureRecovery } from './recovery.ts'
@@ -27,8 +29,8 @@ const { values } = parseArgs({
     inside: { type: 'string' },
   },
 })
-const usualSizes: Record<string, string> = { idle: '10,100,1000', trouble: '200', recovery: '1000' }
-if (!Object.hasOwn(usualSizes, values.only)) throw new Error('--only takes idle, trouble or recovery')
+const usualSizes: Record<string, string> = { idle: '10,100,1000', customer: '1', trouble: '200', recovery: '1000' }
+if (!Object.hasOwn(usualSizes, values.only)) throw new Error('--only takes idle, customer, trouble or recovery')
 const sizes = values.customers ?? usualSizes[values.only]!
 const ownBuild = resolve(import.meta.dirname, '../..')
 const quietMs = 90_000
@@ -146,8 +148,9 @@ async function runInNamespaces(build: string, customers: string): Promise<void> 
 
 if (values.inside) {
   const fleet = new Fleet(values.inside)
-  const part = { trouble: measureTrouble, recovery: measureRecovery }[values.only] ?? measureIdle
+  const part = { customer: measureCustomer, trouble: measureTrouble, recovery: measureRecovery }[values.only] ?? measureIdle
   await part(fleet, Number(sizes), text => report(fleet, text))
   process.exit()
 }
+console.log(`Node ${nodeBuild(process.execPath)}`)
 await Promise.all([runInNamespaces(ownBuild, sizes), ...values.build.map(build => runInNamespaces(build, values['other-customers']))])

@@ -38,11 +38,11 @@ const { values } = parseArgs({
     svg: { type: 'string' },
   },
 })
+const wish = { nodes: values.node, builds: values.build, against: values.against.split(',') }
 const only = values.only.split(',')
 if (only.some(name => !names.includes(name))) throw new Error(`--only ${values.only}: choose from ${names.join(', ')}`)
 
 async function measureLoad(load: Load, ground: Ground): Promise<Results> {
-  const wish = { nodes: values.node, builds: values.build, against: values.against.split(',') }
   const field = fieldOf(load.isPeered ? 'peer-tcp' : load.isTcp ? 'tcp' : 'http', wish)
   for (const each of field.absent) console.error(missingLine(each))
   const contenders = field.contenders.filter(({ name }) => name !== 'direct' || wish.against.includes(name))
@@ -56,6 +56,7 @@ async function measureLoad(load: Load, ground: Ground): Promise<Results> {
 }
 
 console.log(machineLine(thisMachine()))
+for (const { name, version } of builds(wish)) console.log(`${name}: ${version}`)
 moveTo('load', process.pid)
 const directory = scratchDirectory()
 const backend = await startBackend(directory)

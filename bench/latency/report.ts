@@ -3,7 +3,7 @@ import { colours, text } from '../path/chart.ts'
 import { intervalText, pairedRatio, quantile } from '../path/statistics.ts'
 import type { Load, Round } from './round.ts'
 
-/** The rounds of each contender. The first contender is this build. */
+/** The rounds of each contender. The builds of isthmus come first. */
 export type Results = Map<string, Round[]>
 
 const percentiles = { p50: 'p50', p90: 'p90', p99: 'p99', p999: 'p99.9' } as const
@@ -18,13 +18,17 @@ function titleOf({ rate, millicores, isPeered, isDaily, isTcp, isWarm }: Load): 
 }
 
 export function latencyTable(load: Load, results: Results): string {
-  const [[ourName, ours], ...others] = [...results] as [[string, Round[]], ...[string, Round[]][]]
+  const builds = [...results].filter(([name]) => name.startsWith('isthmus'))
   const head = [titleOf(load), ...Object.values(percentiles).map(name => `${name}, ms`), 'CPU, µs', 'RSS, MiB']
   const medians = [...results].map(([name, rounds]) => [name, ...columns.map(key => medianOf(rounds, key).toFixed(2))])
-  const ratios = others.map(([name, rounds]) => [
-    `${ourName} ÷ ${name}`,
-    ...columns.map(key => intervalText(pairedRatio(valuesOf(ours, key), valuesOf(rounds, key)))),
-  ])
+  const ratios = builds.flatMap(([ourName, ours], at) =>
+    [...results]
+      .slice(at + 1)
+      .map(([name, rounds]) => [
+        `${ourName} ÷ ${name}`,
+        ...columns.map(key => intervalText(pairedRatio(valuesOf(ours, key), valuesOf(rounds, key)))),
+      ]),
+  )
   return [head, head.map(() => '---'), ...medians, ...ratios].map(cells => `\n| ${cells.join(' | ')} |`).join('')
 }
 

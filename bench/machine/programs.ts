@@ -88,6 +88,13 @@ export function versionOf(command: string, ...args: string[]): string {
   return /\d+\.\d+(?:\.\d+)?/.exec(`${stdout}${stderr}`)?.[0] ?? '?'
 }
 
+/** The version of a Node, with the properties of its build that change latency and memory. */
+export function nodeBuild(node: string): string {
+  const { stdout } = spawnSync(node, ['-p', 'JSON.stringify([process.version, process.config.variables])'], { encoding: 'utf8' })
+  const [version, built] = JSON.parse(stdout) as [string, { node_shared: boolean; node_use_node_snapshot: boolean }]
+  return `${version} (${built.node_shared ? 'shared library' : 'one executable'}, ${built.node_use_node_snapshot ? 'with' : 'no'} start-up snapshot)`
+}
+
 function isProgram(path: string): boolean {
   try {
     accessSync(path, constants.X_OK)

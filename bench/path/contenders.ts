@@ -1,7 +1,7 @@
 /** The contenders for each hop, and the reasons why some cannot run here, which the report shows. */
 import { basename, dirname, resolve } from 'node:path'
 import { consulBin } from '../../test/interop/consul-process.ts'
-import { findEnvoy, versionOf, which } from '../machine/programs.ts'
+import { findEnvoy, nodeBuild, versionOf, which } from '../machine/programs.ts'
 import { startAppsWithMesh, startAppsWithProxies, startPlainApps } from './pairs/apps.ts'
 import { startHaproxyEdge, startIsthmusEdge, startNginxEdge } from './pairs/edge.ts'
 import { startEnvoyPair, startEnvoysWithGateway } from './pairs/envoy.ts'
@@ -44,10 +44,10 @@ export interface Field {
 /** The measured variants of isthmus: this build with every Node, and the other builds with this Node. */
 export function builds(wish: Wish): { name: string; version: string; build: Build }[] {
   const nodes = wish.nodes.length > 0 ? wish.nodes : [process.execPath]
-  const named = nodes.map(node => ({ node, version: `Node ${versionOf(node, '--version')}` }))
-  return [
+  const named = nodes.map(node => ({ node, version: `Node ${nodeBuild(node)}` }))
+  const all = [
     ...named.map(({ node, version }, i) => ({
-      name: i === 0 ? 'isthmus' : `isthmus-${version.replace(' ', '-').toLowerCase()}`,
+      name: i === 0 ? 'isthmus' : `isthmus-node-${versionOf(node, '--version')}`,
       version,
       build: { ...thisBuild, node },
     })),
@@ -57,6 +57,8 @@ export function builds(wish: Wish): { name: string; version: string; build: Buil
       build: { node: nodes[0]!, dist: resolve(dist) },
     })),
   ]
+  // Results are stored by name, so a repeated name gets its position.
+  return all.map((each, i) => (all.findIndex(({ name }) => name === each.name) < i ? { ...each, name: `${each.name}-${i + 1}` } : each))
 }
 
 export function fieldOf(hop: Hop, wish: Wish): Field {

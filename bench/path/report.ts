@@ -1,7 +1,7 @@
 /** Results of a run, as JSON and as a table. */
 import { readFileSync } from 'node:fs'
 import { cpus, release } from 'node:os'
-import { pinned } from '../machine/programs.ts'
+import { nodeBuild, pinned } from '../machine/programs.ts'
 import type { Absent } from './pair.ts'
 import type { Round, Rounds, Standing } from './rounds.ts'
 import type { Hop, Scenario } from './scenarios.ts'
@@ -65,7 +65,7 @@ export interface MemoryReport {
 
 export function thisMachine(): Machine {
   const model = /^model name\s*:\s*(.*)$/m.exec(safely(() => readFileSync('/proc/cpuinfo', 'utf8')) ?? '')?.[1]
-  return { cpu: model ?? cpus()[0]?.model ?? '?', cores: cpus().length, kernel: release(), node: process.version, pinned }
+  return { cpu: model ?? cpus()[0]?.model ?? '?', cores: cpus().length, kernel: release(), node: nodeBuild(process.execPath), pinned }
 }
 
 export function scenarioReport(scenario: Scenario, standings: readonly Standing[], results: Rounds): ScenarioReport {

@@ -1,6 +1,7 @@
 // The harness of the path benchmark: one tiny round of a real pair beside the direct way. It looks at the report's shape; what the
 // numbers say is for `npm run bench:path` on a quiet machine.
 import t from 'tap'
+import { builds } from '../../bench/path/contenders.ts'
 import { benchPath } from '../../bench/path/bench.ts'
 import { connectionsChart } from '../../bench/path/chart.ts'
 import { chosen } from '../../bench/path/scenarios.ts'
@@ -57,4 +58,11 @@ t.test('a round measures isthmus beside the direct way', { skip: hasProc() ? fal
   const svg = connectionsChart(report)
   t.match(svg, /^<svg [^>]*>[\s\S]*<polyline [\s\S]*isthmus[\s\S]*<\/svg>\n$/)
   t.notMatch(svg, /NaN|undefined|Infinity/)
+})
+
+t.test('builds with the same version of Node, or the same directory name, get a row each', async t => {
+  const nodes = [process.execPath, process.execPath, process.execPath]
+  const all = builds({ nodes, builds: ['/a/old/dist', '/b/old/dist'], against: [] })
+  t.equal(new Set(all.map(({ name }) => name)).size, 5, 'the names differ')
+  t.match(all[0]!.version, /^Node v[\d.]+ \(.*start-up snapshot\)$/, 'the build of Node is named')
 })

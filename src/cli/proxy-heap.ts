@@ -19,8 +19,8 @@ const smallHeapBytes = 32 * mebibyte
 /** V8 does not count the native memory of TLS contexts and sockets. This much growth of the process ends the postponement. */
 const maxGrowthBytes = 80 * mebibyte
 const minMemoryLimitBytes = 256 * mebibyte
-/** A proxy is idle if it uses less CPU than this in such a period. */
-const idle = { seconds: 20, cpuMicros: 80_000 } as const
+/** A proxy is idle if it uses less CPU than this in such a period. Health checks and heartbeats alone can take half of it. */
+const idle = { seconds: 20, cpuMicros: 200_000 } as const
 
 /** A Node without a start-up snapshot has scheduled its memory reducer before the launcher runs. Node 20 has no flag that stops it. */
 const stopsReducer = () => parseInt(process.versions.node) >= 22 && !Reflect.get(process.config.variables, 'node_use_node_snapshot')

@@ -50,26 +50,25 @@ export class Draft {
     return step
   }
 
-  /** True if a recorded item has left the files. An item of a path that was applied earlier may be in any broken file. */
+  /** True if a recorded item has left the files. */
   isUnlisted(key: string, file: string | undefined): boolean {
-    const isOfDirectory = file !== undefined && dirname(file) === this.situation.listing.path
-    return !this.listed.keys.has(key) && (isOfDirectory ? !this.#brokenFiles.has(file) : this.#brokenFiles.size === 0)
+    return !this.listed.keys.has(key) && !this.mayBeInBrokenFile(file)
   }
 
-  /** Remembers the state of an item that is withdrawn, in case another file lists it later. */
+  /** `file` is that of a recorded item. An item of a path that was applied earlier may be in any file. */
+  mayBeInBrokenFile(file: string | undefined): boolean {
+    const isOfDirectory = file !== undefined && dirname(file) === this.situation.listing.path
+    return isOfDirectory ? this.#brokenFiles.has(file) : this.#brokenFiles.size > 0
+  }
+
+  /** Remembers the state of an item that is withdrawn, so that neither a move nor a corrected typo restores or extends it. */
   depart(key: string, state: Departed): void {
     delete this.applied.departed[key]
     if (state.isClosed || state.expiresAt) this.applied.departed[key] = state
   }
 
-  /** Returns the state in which an item has left another file. An item that returns to its own file starts anew. */
-  movedFrom(key: string, file: string): Departed | undefined {
-    const departed = this.applied.departed[key]
-    return departed?.file === file ? undefined : departed
-  }
-
-  hasMovedClosed(key: string, file: string): boolean {
-    const { isClosed = false, expiresAt = '' } = this.movedFrom(key, file) ?? {}
+  hasLeftClosed(key: string): boolean {
+    const { isClosed = false, expiresAt = '' } = this.applied.departed[key] ?? {}
     // No share can last for less than a second.
     return isClosed || Date.parse(expiresAt) < this.situation.nowMs + 1000
   }

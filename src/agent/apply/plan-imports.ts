@@ -14,7 +14,7 @@ export function planImports(draft: Draft): void {
     const { file, terms } = applied.imports[target] ?? {}
     if (!draft.isUnlisted(target, file)) continue
     const subject = `The withdrawal of the import of ${target}`
-    draft.depart(target, { file, isClosed: recordedCallers(applied, situation.open, target).closed.length > 0 })
+    draft.depart(target, { isClosed: recordedCallers(applied, situation.open, target).closed.length > 0 })
     // As after `unimport`, the hosts stay, because their calls would otherwise go to the addresses that DNS returns.
     const remove = { callers: terms?.callers ?? [], hosts: terms?.hosts.filter(each => listedHosts.has(each)) ?? [] }
     const edit = { isForAllPeers: terms?.isForAllPeers, remove, ...(terms?.origins.length && !terms.listen && { origins: [] }) }
@@ -35,7 +35,7 @@ function planImport(draft: Draft, item: ImportItem): void {
   const { all, closed } = recordedCallers(applied, open, target)
   // Naming other callers does not make a revoked import new.
   const isRevoked =
-    all.length > 0 ? closed.length === all.length : !storedImport(open, target, terms)?.callers.length && draft.hasMovedClosed(target, file)
+    all.length > 0 ? closed.length === all.length : !storedImport(open, target, terms)?.callers.length && draft.hasLeftClosed(target)
   const hasEnded = isRevoked || (terms.listen !== undefined && closed.includes(hostService))
   const changesList = !hasEnded && former !== undefined && former.isForAllPeers !== terms.isForAllPeers
   const needs = withdrawParts(draft, item, changesList)

@@ -45,8 +45,8 @@ function endedShares(draft: Draft): Set<ShareItem> {
   const pairOf = (key: string) => key.replace(/ .*@/, ' ')
   const pairs = groupBy(Object.keys(recorded), pairOf)
   const isClosed = (key: string) => !open[key]?.isOpen
-  const wasShared = ({ key, file }: ShareItem) =>
-    key in recorded || key in open || pairs.get(pairOf(key))?.every(isClosed) || draft.hasMovedClosed(key, file)
+  const wasShared = ({ key }: ShareItem) =>
+    key in recorded || key in open || pairs.get(pairOf(key))?.every(isClosed) || draft.hasLeftClosed(key)
   return new Set([...draft.listed.shares.values()].filter(item => isClosed(item.key) && wasShared(item)))
 }
 
@@ -74,7 +74,7 @@ function withdrawShares(draft: Draft): Withdrawal[] {
   return unlisted.sort().map(key => {
     const [{ app, caller }, { file, ttl }] = [partsOfShareKey(key), shares[key]!]
     const { isOpen = false, expiresAt } = draft.situation.open.shares[key] ?? {}
-    draft.depart(key, { file, isClosed: !isOpen, ttl, expiresAt })
+    draft.depart(key, { isClosed: !isOpen, ttl, expiresAt })
     return { key, step: draft.add(`The withdrawal of ${app} from ${caller}`, file, { kind: 'unshare', key }) }
   })
 }
@@ -83,7 +83,10 @@ function removeApps(draft: Draft, withdrawals: ReadonlyMap<string, Withdrawal[]>
   const { apps, addresses, shares } = draft.applied
   const inUse = new Set(Object.entries(shares).flatMap(([key, { file }]) => (draft.isUnlisted(key, file) ? [] : partsOfShareKey(key).app)))
   for (const name of Object.keys(addresses)) if (!inUse.has(name) && !draft.listed.keys.has(name)) delete addresses[name]
-  for (const [name, { file }] of Object.entries(apps)) {
+  const addressed = new Set(draft.situation.listing.files.flatMap(file => file.apps.flatMap(app => (app.settings?.URL ? app.name : []))))
+  for (const [name, { file, keys }] of Object.entries(apps)) {
+    if (inUse.has(name) && keys.includes('URL') && !addressed.has(name) && !draft.mayBeInBrokenFile(file))
+      draft.applied.waiting.push(`No file lists the address of the app ${name}, which stays while files list its shares.`)
     if (inUse.has(name) || !draft.isUnlisted(name, file)) continue
     const needs = withdrawals.get(name)?.map(each => each.step)
     draft.add(`The removal of the app ${name}`, file, { kind: 'remove-app', name, isRegistered: urlOf(draft, name) !== undefined }, needs)
@@ -137,7 +140,7 @@ function needsStep({ applied, situation }: Draft, item: ShareItem, isExact: bool
 }
 
 function actionOf(draft: Draft, item: ShareItem): ShareAction {
-  const { key, ttl, file } = item
+  const { key, ttl } = item
   const recorded = draft.applied.shares[key]
   const { isOpen = false, expiresAt } = draft.situation.open.shares[key] ?? {}
   const action = {
@@ -148,7 +151,7 @@ function actionOf(draft: Draft, item: ShareItem): ShareAction {
     members: item.members.filter(each => !recorded?.members?.includes(each)),
   } as const
   if (ttl !== undefined && recorded?.ttl === ttl && expiresAt) return { ...action, expiry: 'as stored' }
-  const moved = isOpen ? undefined : draft.movedFrom(key, file)
+  const moved = isOpen ? undefined : draft.applied.departed[key]
   return { ...action, expiry: ttl !== undefined && moved?.ttl === ttl && moved.expiresAt ? { at: moved.expiresAt } : 'as listed' }
 }
 

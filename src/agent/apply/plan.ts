@@ -26,6 +26,7 @@ export function plan(situation: Situation): Plan {
   planShares(draft)
   planImports(draft)
   const { applied, steps } = draft
+  // In a single file, removing an item and listing it again restores it, which released builds have promised.
   const isDirectory = situation.listing.files[0]?.path !== situation.listing.path
   applied.departed = isDirectory ? Object.fromEntries(Object.entries(applied.departed).slice(-maxDeparted)) : {}
   return {

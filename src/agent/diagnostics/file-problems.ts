@@ -36,7 +36,7 @@ export function* endedItems(applied: Applied, open: OpenItems): Generator<Found>
     kind: 'file-differs',
     peer: peer.replace('*', ''),
     text: `${file ?? applied.file} lists ${what}, which has ended and stays closed.`,
-    advice: `Remove it from the file${isDenied ? '' : '; listing it there again later restores it'}. To restore it now, ${peers.has(peer) ? '' : `connect ${peer} again, and `}run: ${command}`,
+    advice: `Remove it from the file${isDenied || (file ?? applied.file) !== applied.file ? '' : '; listing it again later restores it'}. To restore it now, ${peers.has(peer) ? '' : `connect ${peer} again, and `}run: ${command}`,
   })
   for (const [key, { file, flags, members = [] }] of Object.entries(applied.shares)) {
     const { app, caller, peer } = partsOfShareKey(key)

@@ -105,7 +105,7 @@ function partnerTable({ Time, Partners, Problems }: Status): string[] {
     each.Name,
     partnerStateTexts[each.State],
     String(each.Shares.filter(row => row.State === 'active').length),
-    String(each.Imports.length),
+    String(each.Imports.filter(row => row.Consent !== 'refused').length),
     each.LastCall ? relativeTime(Date.parse(each.LastCall) - Date.parse(Time)) : '-',
     each.Version ?? '-',
     each.Problems.length > 0 ? problemCounts(each.Problems) : '-',

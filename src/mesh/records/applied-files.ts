@@ -55,9 +55,9 @@ export const Applied = z.looseObject({
   ports: z.record(z.string(), z.string()).default({}),
   /** By `SERVICE@PEER`. A port that a17ccfc has recorded has no entry here. */
   imports: z.record(z.string(), z.object({ file, flags: z.string(), terms: ImportTerms })).default({}),
-  /** The items that have left a file of a directory while they were closed or had an expiry. Another file may list them later. */
+  /** The items that have left a directory while they were closed or had an expiry. */
   departed: z
-    .record(z.string(), z.object({ file, isClosed: z.boolean(), ttl: z.string().optional(), expiresAt: z.string().optional() }))
+    .record(z.string(), z.object({ isClosed: z.boolean(), ttl: z.string().optional(), expiresAt: z.string().optional() }))
     .default({}),
   /** The items that were copied from the records of removed hosts, each as `INDEX KEY`. */
   inherited: names.optional(),

@@ -12,7 +12,7 @@ type Body = Record<string, any>
 export class ModelCluster {
   readonly open: OpenItems
   record = Applied.parse({})
-  hasCrashed = false
+  hadFault = false
   #fault: { kind: Fault; after: number } = { kind: 'none', after: 0 }
   #changes: string[] = []
   /** Each listed `for` ends a minute later than the last, as if time had passed. */
@@ -58,7 +58,7 @@ export class ModelCluster {
     const { kind } = this.#fault
     const left = this.#fault.after--
     const isDown = kind.startsWith('crash') && left <= 0
-    this.hasCrashed ||= isDown
+    this.hadFault ||= kind !== 'none' && left <= 0
     if (isDown && (kind === 'crash' || left < 0)) throw new Error('crashed')
     if (kind === 'refusal' && left === 0) throw new MeshError('bad-request', 'refused')
     const result = this.#serve(`${method} ${path.split('/').at(-1)}`, JSON.parse(JSON.stringify(body)))

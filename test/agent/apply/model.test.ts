@@ -37,8 +37,7 @@ async function simulate(seed: number, counts: Record<string, number>): Promise<v
   const pick = <T>(all: readonly T[]) => all[Math.floor(random() * all.length)]!
   const cluster = new ModelCluster(peers)
   const files = new Map(names.map(name => [name, { items: new Map() as Items, isBroken: false, exists: true }]))
-  /** By key: the files that have listed an item since it was opened. Only a return to one of them, after a run without it, starts anew. */
-  const lives = new Map<string, { files: Set<string>; hasLeft: boolean; isRevoked: boolean; expiresMs?: number }>()
+  const lives = new Map<string, { isRevoked: boolean; hasLeft: boolean; expiresMs?: number }>()
   const trace: string[] = []
   const check = (isTrue: unknown, text: string) => {
     if (!isTrue) throw new Error(`seed ${seed}: ${text}\n${trace.join('\n')}`)
@@ -65,22 +64,16 @@ async function simulate(seed: number, counts: Record<string, number>): Promise<v
 
     for (const key of keys) {
       const [listedIn, state] = [filesWith(key), cluster.stateOf(key)]
-      let life = lives.get(key)
-      if (life?.hasLeft && listedIn.some(each => life!.files.has(each))) life = undefined
-      if (life?.isRevoked) check(!state, `${key} stays closed`)
-      if (life?.isRevoked && listedIn.length > 0) counts['closed items listed']! += 1
-      if (life?.isRevoked && listedIn.some(each => !life!.files.has(each))) counts['closed items moved']! += 1
-      const expiresMs = Date.parse(cluster.open.shares[key]?.expiresAt ?? '')
-      if (state && life?.expiresMs && expiresMs) check(expiresMs < life.expiresMs + 5000, `${key} is not extended`)
-      if (state && life?.expiresMs && expiresMs && !before.get(key)) counts['expiries moved']! += 1
-      if (state && !life?.isRevoked)
-        life = { files: new Set(life?.files), hasLeft: false, isRevoked: false, ...(expiresMs && { expiresMs }) }
-      // Listing a share without an expiry ends its former one, as an edit of its own file would.
-      if (life && listedIn.some(each => !files.get(each)!.items.get(key)!.includes('1h'))) delete life.expiresMs
-      if (life && listedIn.length === 0) life.hasLeft = true
-      for (const name of listedIn) life?.files.add(name)
-      if (life) lives.set(key, life)
-      else lives.delete(key)
+      const life = lives.get(key) ?? { isRevoked: false, hasLeft: false }
+      const expiresMs = Date.parse(cluster.open.shares[key]?.expiresAt ?? '') || undefined
+      if (life.isRevoked) check(!state, `${key} stays closed`)
+      if (life.isRevoked && listedIn.length > 0) counts[life.hasLeft ? 'closed items moved' : 'closed items listed']! += 1
+      if (state && life.expiresMs && expiresMs) check(expiresMs < life.expiresMs + 5000, `${key} is not extended`)
+      if (state && life.expiresMs && expiresMs && !before.get(key)) counts['expiries moved']! += 1
+      if (state) life.expiresMs = expiresMs
+      // Listing a share without an expiry ends its former one.
+      if (listedIn.some(each => !files.get(each)!.items.get(key)!.includes('1h'))) delete life.expiresMs
+      lives.set(key, { ...life, hasLeft: !state && (life.hasLeft || listedIn.length === 0) })
 
       const owner = files.get((recorded.shares[key] ?? recorded.imports[key])?.file ?? '')
       const isHeld = (owner?.exists && owner.isBroken) || listedIn.length > 1
@@ -92,7 +85,7 @@ async function simulate(seed: number, counts: Record<string, number>): Promise<v
         const isReported = [...endedItems(cluster.record, cluster.open)].some(each => each.text.includes(key.replace(' ', ' for ')))
         const terms = files.get(listedIn[0]!)!.items.get(key)!
         check(isReported || state === expectedState(key, terms), `${key} has its listed terms, or is reported as ended: ${state}`)
-        check(!isReported || life?.isRevoked || cluster.hasCrashed || life?.files.size !== 1, `${key} has not ended without a cause`)
+        check(!isReported || life.isRevoked || cluster.hadFault, `${key} has not ended without a cause`)
       }
     }
     if (fault !== 'none') return

@@ -88,8 +88,13 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     t.match(await vendor.run(`apply ${folder}`), { code: 1, stderr: /a\.yaml:1 and .*c\.yaml:4 both list web for a@acme/ })
     rmSync(join(folder, 'c.yaml'))
     rmSync(join(folder, 'b.yaml'))
+    rmSync(join(folder, 'app.yaml'))
     put('a.yaml', 'apps: [')
-    t.match(await vendor.run(`apply ${folder}`), { code: 1, stdout: /- .*y may call db@acme/, stderr: /a\.yaml:1/ })
+    t.match(await vendor.run(`apply ${folder}`), {
+      code: 1,
+      stdout: /- .*y may call db@acme/,
+      stderr: /No file lists the address.*a\.yaml:1/s,
+    })
     t.same(await callers(), ['a'], 'a broken file keeps its share, and a deleted one loses it')
     await vendor.must(`apply ${imports}`)
   })

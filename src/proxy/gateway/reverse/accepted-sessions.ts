@@ -75,6 +75,9 @@ export class AcceptedSessions {
       onClose: () => {
         this.#sessions.delete(accepted)
         this.#expectReplacement(accepted)
+        // A reset after an outage shows that the network is back. The peer has given this session up, and its next dial is on its way.
+        if (session.link.isStalled && session.fault === '')
+          this.#replacedByMs = Math.max(this.#replacedByMs, performance.now() + reverseLimits.connectMs)
         onClose(session.fault)
       },
     })

@@ -48,6 +48,23 @@ t.test('a connection waits for a session that has only just fallen silent', asyn
   t.type(stream, 'object', 'after a short one, it gets a stream')
 })
 
+t.test('a connection that has waited through an outage gets the next session, if the peer resets the former one first', async t => {
+  t.intercept(reverseLimits, 'plannedMs', { value: 0 })
+  const outcomeAfterReset = async (overdueMs: number) => {
+    const { accepted, add } = await startAccepting(t)
+    const lost = await add(1)
+    const opening = accepted.open('db', Buffer.from('hello'))
+    Object.defineProperty(lost.link, 'overdueMs', { value: overdueMs })
+    lost.socket.destroy()
+    await once(lost.socket, 'close')
+    await add(2)
+    const stream = await opening
+    return typeof stream === 'string' ? stream : (stream.on('error', () => {}), 'a stream')
+  }
+  t.equal(await outcomeAfterReset(20_000), 'a stream')
+  t.equal(await outcomeAfterReset(-1), 'no-session', 'without an outage, it is refused, so that its caller fails over at once')
+})
+
 t.test('a connection moves from a session that falls silent before it answers', async t => {
   const { accepted, add, clock } = await startAccepting(t)
   const lost = await add(1)

@@ -48,9 +48,15 @@ export class Fleet {
     return roles.map(role => this.host.pid(role))
   }
 
-  /** The PSS of each of those processes. */
+  /** The PSS of each of those processes; 0 for one that is being restarted. */
   get memoryMiB(): number[] {
-    return this.pids.map(pid => Number(/Pss: +(\d+)/.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'))![1]) / 1024)
+    return this.pids.map(pid => {
+      try {
+        return Number(/Pss: +(\d+)/.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'))![1]) / 1024
+      } catch {
+        return 0
+      }
+    })
   }
 
   /** Bytes in both directions, with Ethernet headers. */

@@ -16,7 +16,8 @@ import { resetStream } from './reset-stream.ts'
 import { sharedTimers, type Watched } from './timer-wheel.ts'
 
 export const bufferLimits = {
-  budgetBytes: Math.max(64 * 1024 * 1024, Math.floor(usableMemoryBytes() / 8)),
+  /** The first 512 MiB do not count, because the other processes of a small host and their connections need them. */
+  budgetBytes: Math.max(64 * 1024 * 1024, Math.floor((usableMemoryBytes() - 512 * 1024 * 1024) / 8)),
   measureEveryBytes: 1024 * 1024,
   /** A full account is refused new calls from this fraction of the budget on. A smaller one may be full only because of the others. */
   refusingFraction: 1 / 8,

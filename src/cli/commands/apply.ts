@@ -15,7 +15,7 @@ import { hostOperation } from '../host-operation.ts'
 import { hostOfClient } from './up/host.ts'
 
 export function registerApply(program: Command, context: CliContext): void {
-  const summary = 'Share the apps and import the services that a YAML file, or a directory of them, lists'
+  const summary = 'Share and import what a YAML file or a directory lists'
   agentCommand<{ dryRun?: boolean }>(program, 'apply <path>', summary, context, async call => {
     const { client, args, flags } = call
     const path = resolve(args[0]!)

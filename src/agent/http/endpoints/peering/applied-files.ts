@@ -132,7 +132,7 @@ export const appliedFileRoutes: Route[] = [
     ...writing,
     method: 'DELETE',
     path: denialPath,
-    what: 'lets a caller that has left the files of `isthmus apply` fall under its wildcard; also needs intentions:write',
+    what: 'lets a caller that `isthmus apply` withdrew fall under its wildcard; also needs intentions:write',
     handler: removeDenial,
   },
 ]

@@ -18,7 +18,7 @@ export const commands: readonly CommandGroup[] = [
   { names: ['keep-names'], load: async () => (await import('./commands/up/names/keep-names.ts')).registerKeepNames },
   {
     names: ['apply'],
-    listed: ['apply [options] <file>', 'Share and import what a YAML file or a directory lists'],
+    listed: ['apply [options] <path>', 'Share and import what a YAML file or a directory lists'],
     load: async () => (await import('./commands/apply.ts')).registerApply,
   },
   { names: ['invite', 'accept'], load: async () => (await import('./commands/invite.ts')).registerInvite },

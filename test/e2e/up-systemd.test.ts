@@ -29,6 +29,13 @@ await t.test('isthmus up under systemd', { skip: needsSystemd() || needsProgram(
   await run(`echo 'imports: [{ service: db@acme, listen: 700 }]' >/etc/access.yaml`)
   await portIsOpen(700)
 
+  await t.test('--notify', async t => {
+    await run(`node -e 'http.createServer((_, response) => response.end()).listen(9000, "127.0.0.1")' >/dev/null 2>&1 &`)
+    await portIsOpen(9000)
+    t.match(await run('isthmus up --notify http://127.0.0.1:9000/secret --notify-test'), 'has accepted a test message')
+    t.match(await run('stat -c "%U %a" /var/new/data/agent/notify-url'), 'isthmus-agent 600', "only the agent's user can read the URL")
+  })
+
   await t.test('--dns', async t => {
     await run('chown nobody /var/test/node/1')
     t.match(await run('isthmus up --dns 2>&1 || true'), 'another user can change /var/test/node/', "root starts no other user's program")

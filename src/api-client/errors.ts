@@ -23,7 +23,9 @@ export function unreachable(method: string, url: string, dialled: Dialled, error
     cause: dialProblem(code, dialled.shown, error),
     next: nextStep(code, dialled.shown),
   }
-  return new (absentCodes.test(code) ? AbsentAgentError : UserError)(`${verbs[method] ?? method} "${url}": ${cause}\n${next}`, 1, { cause: error })
+  return new (absentCodes.test(code) ? AbsentAgentError : UserError)(`${verbs[method] ?? method} "${url}": ${cause}\n${next}`, 1, {
+    cause: error,
+  })
 }
 
 /** True if the error, or one that it wraps, says that no agent is at the address. */

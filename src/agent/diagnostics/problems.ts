@@ -281,7 +281,9 @@ function* ofUpstreams(
     if (share > problemLimits.errorFraction) {
       const text = `${percent(share)} of the ${requests > 0 ? 'calls' : 'connections'} ${between} fail`
       const { target, explained } = known
-      const found = isByProxy(each, known) ? (explained ?? explainCutOff(known, cutOff) ?? explainFailures(known, target ?? owner)) : undefined
+      const found = isByProxy(each, known)
+        ? (explained ?? explainCutOff(known, cutOff) ?? explainFailures(known, target ?? owner))
+        : undefined
       const cause = found ? withCause(`${text}${at(target)}`, found) : { text: `${text}${at(only)}.` }
       const shared = found && known.reason !== 'timeout' && (target?.peer ?? peer) !== '' ? `${found.cause}.` : undefined
       yield {

@@ -341,7 +341,10 @@ class ChainCompiler {
     if (this.#protocol === '') this.#protocol = protocol
     else if (this.#protocol !== protocol) {
       const [chain, one, has, not] = [this.#request.service, service, protocol, this.#protocol].map(each => JSON.stringify(each))
-      throw new InvalidChain(`discovery chain ${chain} uses inconsistent protocols; service ${one} has ${has} which is not ${not}`, 'mixed-protocols')
+      throw new InvalidChain(
+        `discovery chain ${chain} uses inconsistent protocols; service ${one} has ${has} which is not ${not}`,
+        'mixed-protocols',
+      )
     }
   }
 

@@ -119,7 +119,8 @@ export function demandValidChains(tables: Tables, datacenter: string, change: Ch
     const compiled = compileChain({ service, datacenter, trustDomain: '' }, entries)
     if (!compiled.ok) throw new MeshError('invalid', compiled.problem, { reason: compiled.reason })
     const crossing = exported.has(nameKey(service)) ? crossingOf(compiled.chain) : undefined
-    if (crossing !== undefined) throw new MeshError('invalid', `peer exported service ${JSON.stringify(service)} contains cross-${crossing}`)
+    if (crossing !== undefined)
+      throw new MeshError('invalid', `peer exported service ${JSON.stringify(service)} contains cross-${crossing}`)
   }
 }
 

@@ -211,6 +211,8 @@ export class TlsServer<C extends Accepted> {
     })
     trustIntermediates(server)
     server.on('secureConnection', socket => {
+      // With its limits and budgets, a tunnel has more than ten listeners for `close`, and Node would warn for each connection.
+      socket.setMaxListeners(20)
       try {
         this.#handshakeDone(socket, rootPems)
       } catch (error) {

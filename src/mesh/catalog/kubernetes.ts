@@ -202,7 +202,7 @@ export function parsePodSni(sni: string): { port: number; isPinned: boolean } | 
  */
 export const podSourceAddress = '127.0.0.6'
 
-/** Warns of a share for the caller `host` of such a peer. */
+/** Returns the warning for a share with the caller `host` of a peer that runs on Kubernetes. */
 export function podCallersNote(peer: string): string {
   return `${peer} runs on Kubernetes, where pods call under their own names, so the share admits none of them. Ask which service calls, and write SERVICE@${peer} in place of ${peer}`
 }

@@ -1,4 +1,4 @@
-/** What is open in a cluster, in the terms of `isthmus apply`, and how that compares with an item of a file. */
+/** Describes the open shares, imports and ports of a cluster for `isthmus apply`, and compares them with the items of its files. */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService } from '../config/imported-services.ts'
@@ -23,7 +23,7 @@ export interface OpenPort {
   origins: string[]
 }
 
-/** This is sent as JSON. */
+/** The response at `openItemsPath`. It is sent as JSON, so it has no maps or sets. */
 export interface OpenItems {
   peers: { name: string; isKubernetes: boolean }[]
   apps: { name: string; node: string; url: string }[]

@@ -11,7 +11,7 @@ export interface LinkFacts {
   readonly isQuiet: boolean
 }
 
-/** What the owner of a link knows about its use. */
+/** The streams and calls on a link, as its session reports them at each check. */
 export interface LinkUse {
   hasStreams: boolean
   /** A stream is open, or its last bytes may not have arrived. */

@@ -46,8 +46,9 @@ export interface LinkProfile {
   awaitedPingMs: number
   /** Applies while new TCP connections could go to another instance, so that few are sent to a host that has vanished. */
   failoverPingMs?: number
-  /** These two apply otherwise: with open streams, and without any. */
+  /** The default for a link with open streams. */
   openPingMs: number
+  /** The default for a link without streams. */
   unusedPingMs: number
   /** The minimum on a quiet link. It is below the idle timeouts of common load balancers and NATs. */
   quietPingMs: number

@@ -6,7 +6,7 @@ import { Command, CommanderError, InvalidArgumentError } from 'commander'
 import { awaitStart } from '../lib/host/starting-host.ts'
 import type { ConfigFormat } from '../lib/text/document-format.ts'
 import type { HttpFlags } from '../api-client/settings.ts'
-import { formatDuration, parseDuration, readDuration } from '../lib/duration.ts'
+import { apiDuration, readDuration } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
 import { compareText } from '../lib/collections/order.ts'
 import { decodeText } from '../lib/text/text-file.ts'
@@ -146,8 +146,9 @@ export function durationMs(text: string): number {
 
 /** Parses a duration flag into the text format that the HTTP API accepts. */
 export function durationText(text: string): string {
-  const ms = durationMs(text)
-  return parseDuration(text) === undefined ? formatDuration(ms) : text
+  // This throws for an invalid duration.
+  durationMs(text)
+  return apiDuration(text)
 }
 
 export function wholeNumber(text: string): number {

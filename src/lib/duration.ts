@@ -56,3 +56,6 @@ function trim(value: number): string {
 /** The lifetime of a share needs a unit, because `30` could mean seconds or days. */
 export const isLifetime = (text: string) => /[smhd]$/.test(text) && readDuration(text) !== undefined
 export const lifetimeAdvice = 'write a duration with a unit of s, m, h or d and no space, such as 12h or 30d'
+
+/** Returns a duration that `readDuration` accepts, such as `30d`, in the syntax of the HTTP API. */
+export const apiDuration = (text: string) => (parseDuration(text) === undefined ? formatDuration(readDuration(text)!) : text)

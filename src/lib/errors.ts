@@ -69,3 +69,11 @@ export function multiError(problems: readonly string[]): string {
   const count = problems.length === 1 ? '1 error' : `${problems.length} errors`
   return `${count} occurred:\n${problems.map(problem => `\t* ${problem}\n`).join('')}\n`
 }
+
+/** The codes of the HTTP statuses with which an agent refuses a request. After a server error, the request may still have taken effect. */
+export const refusalCodes: Readonly<Record<number, ErrorCode>> = {
+  400: 'bad-request',
+  403: 'permission-denied',
+  409: 'conflict',
+  413: 'too-large',
+}

@@ -5,7 +5,7 @@ import { isIP } from 'node:net'
 import { dirname, resolve } from 'node:path'
 import * as z from 'zod'
 import { groupBy } from '../../lib/collections/group-by.ts'
-import { formatDuration, isLifetime, lifetimeAdvice, parseDuration, readDuration } from '../../lib/duration.ts'
+import { apiDuration, isLifetime, lifetimeAdvice, readDuration } from '../../lib/duration.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { readSmallFile } from '../../lib/host/user-input.ts'
 import { hostPort } from '../../lib/net/address.ts'
@@ -85,7 +85,7 @@ const shareItem = parsedBy(
     const limits = { ...rate, requestsMaxBurst: item.burst ?? rate?.requestsMaxBurst, maxConcurrentRequests: item.concurrency }
     // `/v1` includes `/v1/`, and the agent cannot list the paths of a share that has both.
     const distinctPaths = item.path?.filter((path, _, all) => !all.some(each => `${each}/` === path)) ?? []
-    const ttl = item.for && (parseDuration(item.for) === undefined ? formatDuration(ttlMs!) : item.for)
+    const ttl = item.for && apiDuration(item.for)
     const share = { flags: asFlags(item), terms: { paths: distinctPaths, methods, limits }, ttl, members }
     return callers.map(({ name, peer }) => ({ ...share, caller: `${name}@${nameKey(peer)}` }))
   },

@@ -7,7 +7,7 @@ import type { IncomingMessage, OutgoingHttpHeaders } from 'node:http'
 import type { Duplex } from 'node:stream'
 import { text } from 'node:stream/consumers'
 import { ownRequest } from '../../lib/dial/http-agent.ts'
-import { type ErrorCode, type ErrorReason, MeshError, errorHeader } from '../../lib/errors.ts'
+import { type ErrorReason, MeshError, errorHeader, refusalCodes } from '../../lib/errors.ts'
 import type { Origin } from '../../lib/net/origin.ts'
 import { socketPair } from '../../lib/net/socket-pair.ts'
 import { claimHeaders } from '../../wire/audit.ts'
@@ -16,15 +16,6 @@ import { claimHeaders } from '../../wire/audit.ts'
 export type OwnApi = <Result>(method: string, path: string, body?: object, file?: string) => Promise<Result>
 
 export type ServeApi = (connection: Duplex, origin: Origin) => void
-
-/** Any other status leaves open whether the request has taken effect. */
-const refusals: Readonly<Record<number, ErrorCode>> = {
-  400: 'bad-request',
-  403: 'permission-denied',
-  404: 'not-found',
-  409: 'conflict',
-  413: 'too-large',
-}
 
 /** The operations have shorter limits of their own. This one covers a server that stops answering a relayed request. */
 const timeoutMs = 120_000
@@ -48,6 +39,7 @@ export function ownApi(serve: ServeApi, caller: { token: string; origin: Origin;
     if (status === 200) return JSON.parse(reply) as Result
     const isUnknown = status === 404 && reply.startsWith('Invalid URL path')
     const message = isUnknown ? 'The servers run an earlier release. Upgrade them first.' : reply.trim()
-    throw new MeshError(refusals[status] ?? 'unavailable', message, { reason: response.headers[errorHeader.toLowerCase()] as ErrorReason })
+    const code = status === 404 ? 'not-found' : (refusalCodes[status] ?? 'unavailable')
+    throw new MeshError(code, message, { reason: response.headers[errorHeader.toLowerCase()] as ErrorReason })
   }
 }

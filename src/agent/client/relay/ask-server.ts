@@ -2,15 +2,13 @@
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import { text } from 'node:stream/consumers'
-import { type ErrorCode, MeshError, messageOf } from '../../../lib/errors.ts'
+import { MeshError, messageOf, refusalCodes } from '../../../lib/errors.ts'
 import { PendingChange } from '../../../mesh/catalog/managed-service.ts'
 import { claimHeaders } from '../../../wire/audit.ts'
 import { nodeApi } from '../../../wire/node-link.ts'
 import { currentActor } from '../../lib/actor.ts'
 import type { ServerLink } from '../link/server-link.ts'
 import type { Relay } from './relay.ts'
-
-const codes: Readonly<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 409: 'conflict', 413: 'too-large' }
 
 export async function askForPending(link: ServerLink, registered: string[]): Promise<PendingChange[]> {
   const reply = await link.call(nodeApi.pending, Buffer.from(JSON.stringify(registered))).catch((error: unknown) => {
@@ -34,5 +32,5 @@ export async function askServer(relay: Relay, path: string, token: string, body?
     )
   }
   if (status === 200) return JSON.parse(reply)
-  throw new MeshError(codes[status] ?? 'unavailable', reply)
+  throw new MeshError(refusalCodes[status] ?? 'unavailable', reply)
 }

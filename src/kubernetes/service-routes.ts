@@ -1,5 +1,5 @@
 /** Derives the `ServiceRoute` of one port of a Service, which lists where calls to that port go, from the Service's EndpointSlices. */
-import { snapshotLimits } from '../agent/snapshots/snapshot-builder.ts'
+import { maxEndpoints } from '../agent/catalog/endpoints.ts'
 import { targetAt, type ClusterPort, type RouteEndpoint, type ServiceRoute } from '../mesh/catalog/kubernetes.ts'
 import { selects } from './adoption/pod-facts.ts'
 import { keyOf, type Service } from './api/objects.ts'
@@ -43,7 +43,7 @@ export function routeOf(
   // Like kube-proxy, use terminating pods only if no other is ready.
   const used = ready.length > 0 ? ready : candidates.filter(each => each.isServing && each.endpoint.isTerminating)
   const usable = used.filter(each => each.endpoint.target ?? !(isMeshOnly || each.isProtected))
-  const endpoints = usable.slice(0, snapshotLimits.maxEndpoints).map(each => each.endpoint)
+  const endpoints = usable.slice(0, maxEndpoints).map(each => each.endpoint)
   const isAtNamePort = (meshName: string) =>
     !(meshName === main.service && main.isFurther) &&
     ready.every(({ names, endpoint: { target } }) => !names.includes(meshName) || (target?.service === meshName && !target.isFurther))

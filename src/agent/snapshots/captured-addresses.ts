@@ -13,7 +13,7 @@ import { serviceId } from '../../mesh/names/spiffe.ts'
 import { destinationOf, hasVerifiedAddress, isDialedDirectly } from '../../mesh/plan/transparent.ts'
 import { isTerminating, linkOf } from '../catalog/entries/linked-services.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
-import { isDown, lanEndpoints, servingStatus } from './endpoints.ts'
+import { isDown, lanEndpoints, servingStatus } from '../catalog/endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 

@@ -9,7 +9,7 @@ import { names, type ChainResource, type UpstreamResource } from '../../mesh/sna
 import { serviceId } from '../../mesh/names/spiffe.ts'
 import { readChain } from '../catalog/entries/chains.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
-import { subsetEndpoints, targetEndpoints } from './endpoints.ts'
+import { subsetEndpoints, targetEndpoints } from '../catalog/endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 import { listenOf, peerTarget, type Dialled } from './upstreams.ts'

@@ -2,7 +2,7 @@
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import type { CompiledChain } from '../../mesh/routing/discovery-chain-compiler.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
-import { subsetEndpoints } from './endpoints.ts'
+import { subsetEndpoints } from '../catalog/endpoints.ts'
 
 const maxNotes = 5
 

@@ -3,7 +3,7 @@
  * for a whole peer: to the first healthy local target that is exported to that peer.
  */
 import { nameOwner } from '../catalog/name-owner.ts'
-import { allDown, subsetEndpoints, targetEndpoints } from './endpoints.ts'
+import { allDown, subsetEndpoints, targetEndpoints } from '../catalog/endpoints.ts'
 import { SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { ChainTarget, DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'

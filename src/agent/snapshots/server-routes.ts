@@ -8,9 +8,9 @@ import { dialledServers, type StoredPeering } from '../../mesh/peering/peering.t
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { isPeeringServerName, peeringServerName } from '../../mesh/names/sni.ts'
-import { lanEndpoints } from './endpoints.ts'
+import { lanEndpoints, maxEndpoints } from '../catalog/endpoints.ts'
 import { otherPartitions } from './partition-routes.ts'
-import { snapshotLimits, type SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /** Maximum number of addresses that one partition adds to a route that several partitions use. */
 const maxOfPartition = 8
@@ -77,7 +77,7 @@ function serversByName(peerings: readonly StoredPeering[]): Map<string, PeerServ
   const routes = new Map<string, PeerServers>()
   for (const { name, servers } of rows) {
     const sni = servers.serverName.toLowerCase()
-    const places = servers.addresses.flatMap(text => splitHostPort(text) ?? []).slice(0, snapshotLimits.maxEndpoints)
+    const places = servers.addresses.flatMap(text => splitHostPort(text) ?? []).slice(0, maxEndpoints)
     const endpoints = places.map(({ host, port }) => {
       const address = host || 'localhost'
       return { id: hostPort(address, port), address, port, weight: 1, healthy: true }

@@ -80,7 +80,7 @@ export interface SnapshotContext {
 }
 
 /** Limits for one proxy. Resources beyond them are left out, in order. */
-export const snapshotLimits = { maxUpstreams: 4096, maxEndpoints: 1024, maxImportedPerPeer: 10_000 } as const
+export const snapshotLimits = { maxUpstreams: 4096, maxImportedPerPeer: 10_000 } as const
 
 /**
  * Maximum JSON length of the endpoints in one part. Without it, a service could multiply its endpoints through subsets until its callers
@@ -310,7 +310,7 @@ function regroupingBetween(before: readonly string[], after: readonly string[]):
   return { drop: new Set([...old].filter(key => !next.has(key))), add: new Set([...next].filter(key => !old.has(key))) }
 }
 
-/** Reused values are the same objects (endpoints.ts), so they are not hashed again. */
+/** Reused values are the same objects (catalog/endpoints.ts), so they are not hashed again. */
 const digests = new WeakMap<object, { version: string; length: number }>()
 
 export function versionOf(value: object): string {

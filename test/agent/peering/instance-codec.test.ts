@@ -2,7 +2,7 @@
 import t from 'tap'
 import { exportedChecks } from '../../../src/agent/catalog/liveness-check.ts'
 import { flatten, fromWire } from '../../../src/agent/peering/instance-codec.ts'
-import { servingStatus } from '../../../src/agent/snapshots/endpoints.ts'
+import { servingStatus } from '../../../src/agent/catalog/endpoints.ts'
 import type { HealthCheck } from '../../../src/mesh/catalog/check.ts'
 import type { CheckServiceNode } from '../../../src/mesh/catalog/service.ts'
 import { sidecarsTokenMeta } from '../../../src/mesh/catalog/single-host.ts'

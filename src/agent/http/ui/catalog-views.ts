@@ -10,7 +10,7 @@ import type { CheckRow, HealthView, InstanceRow, NodeRow, NodeView, ServiceRow }
 import type { ReadSet } from '../../catalog/tables/read-set.ts'
 import type { Tables } from '../../catalog/tables/tables.ts'
 import { mayReadImported } from '../../catalog/tables/visible-tables.ts'
-import { isDown } from '../../snapshots/endpoints.ts'
+import { isDown } from '../../catalog/endpoints.ts'
 import { peersOf } from '../endpoints/ui/ui-summary.ts'
 import { perNode } from './per-node.ts'
 import { readRegistrations } from './registrations.ts'

@@ -10,7 +10,7 @@ import type { ChainTarget } from '../../../mesh/routing/discovery-chain.ts'
 import { readChain } from '../../catalog/entries/chains.ts'
 import type { ReadSet } from '../../catalog/tables/read-set.ts'
 import { isDownAtPeer } from '../../catalog/imports/down-at-peer.ts'
-import { subsetEndpoints } from '../../snapshots/endpoints.ts'
+import { subsetEndpoints } from '../../catalog/endpoints.ts'
 import type { ViewCall } from './view.ts'
 
 /** Maps the name of each failed primary target to the failover target in use. A target that the token may not read counts as healthy. */

@@ -16,7 +16,7 @@ import type { ConditionRow, GatewayRow, GatewayView, LinkRow, ListenerView } fro
 import { edgeNotes } from '../../catalog/entries/edge-sources.ts'
 import { linkOf, plainInstances } from '../../catalog/entries/linked-services.ts'
 import type { ReadSet } from '../../catalog/tables/read-set.ts'
-import { isDown } from '../../snapshots/endpoints.ts'
+import { isDown } from '../../catalog/endpoints.ts'
 import { readRegistrations } from './registrations.ts'
 import type { ViewCall } from './view.ts'
 

@@ -7,7 +7,7 @@ import { compileChain } from '../../../../mesh/routing/discovery-chain-compiler.
 import { isSameName, nameKey, shown } from '../../../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode, type Upstream } from '../../../../mesh/catalog/service.ts'
 import { mayReadImported } from '../../../catalog/tables/visible-tables.ts'
-import { lanEndpoints } from '../../../snapshots/endpoints.ts'
+import { lanEndpoints } from '../../../catalog/endpoints.ts'
 import { upstreamIn } from '../../../snapshots/traffic.ts'
 import { chosenGatewayMode } from '../../../snapshots/upstreams.ts'
 import type { Call } from '../../route.ts'

@@ -10,9 +10,11 @@ import { CheckServiceNode, lanAddress, wanAddress, type ServiceAddress } from '.
 import { restartsOf } from '../../mesh/catalog/gateway-restarts.ts'
 import type { ChainTarget } from '../../mesh/routing/discovery-chain.ts'
 import { names, type Endpoint, type Endpoints } from '../../mesh/snapshot/snapshot.ts'
-import { isTerminating } from '../catalog/entries/linked-services.ts'
-import { isNodeLost, isOfLostAgent } from '../catalog/liveness-check.ts'
-import { snapshotLimits } from './snapshot-builder.ts'
+import { isTerminating } from './entries/linked-services.ts'
+import { isNodeLost, isOfLostAgent } from './liveness-check.ts'
+
+/** The most endpoints in one list. Unhealthy ones are left out first. */
+export const maxEndpoints = 1024
 
 export function isDown(status: AggregateStatus): boolean {
   return status === 'critical' || status === 'maintenance'
@@ -91,7 +93,7 @@ export function localityOf({ node, service }: CheckServiceNode): Locality | unde
 
 /**
  * Names an instance in endpoint ids. Imported instances get a prefix: a peer may have the same node names, and an agent must not mistake
- * them for its own host (own-host.ts).
+ * them for its own host (snapshots/own-host.ts).
  */
 export function instanceName({ node, service }: CheckServiceNode): string {
   return `${node.peerName ? `peer:${node.peerName}/` : ''}${node.node}/${service.id}`
@@ -127,8 +129,8 @@ function endpointsAt(instances: readonly CheckServiceNode[], addressOf: AddressO
       ...(locality && { locality }),
     })
   }
-  if (endpoints.length <= snapshotLimits.maxEndpoints) return endpoints
-  return endpoints.sort((a, b) => Number(b.healthy) - Number(a.healthy)).slice(0, snapshotLimits.maxEndpoints)
+  if (endpoints.length <= maxEndpoints) return endpoints
+  return endpoints.sort((a, b) => Number(b.healthy) - Number(a.healthy)).slice(0, maxEndpoints)
 }
 
 /** The name of the endpoints resource of a local target. */

@@ -104,9 +104,17 @@ t.test('large transactions succeed beside many writers of other keys', async t =
     }
   })
   for (let i = 0; i < 12; i++) {
-    const operations = Array.from({ length: 128 }, (): Operation => {
+    const operations = Array.from({ length: 128 }, (_, n): Operation => {
       const verb = i % 2 === 0 ? 'set' : 'lock'
-      return { kind: 'kv', verb, key: `k/${below(1e9)}`, value: null, flags: '0', index: 0, session: verb === 'lock' ? session : '' }
+      return {
+        kind: 'kv',
+        verb,
+        key: `k/${below(100_000)}-${i}-${n}`,
+        value: null,
+        flags: '0',
+        index: 0,
+        session: verb === 'lock' ? session : '',
+      }
     })
     const { ok } = await transactions.run(operations)
     if (!ok) t.fail('a transaction failed')

@@ -29,6 +29,16 @@ export function failoverTargets(target: Target, section: ResolverFailover): Targ
   return others.filter(each => targetId(each) !== targetId(target))
 }
 
+/**
+ * Returns the failover targets that a redirect to a peer inherits from the resolver of the `local` service of the same name. A peer's
+ * service is usually not ours of that name, so it inherits them only if the operator has listed it among them.
+ */
+export function inheritedFailover(redirected: Target, local: Target, section: ResolverFailover | undefined): Target[] {
+  const isRedirected = ({ service, peer }: Target) => peer === redirected.peer && isSameName(service, redirected.service)
+  const targets = section?.targets?.length ? failoverTargets(local, section) : []
+  return targets.some(isRedirected) ? targets.filter(each => !isRedirected(each)) : []
+}
+
 /** Combines header changes of nested splits. For requests the inner split takes precedence, for responses the outer. */
 export function mergedSplit(inner: Split, outer: Split): Split {
   const requestHeaders = mergedModifiers(outer.requestHeaders, inner.requestHeaders)

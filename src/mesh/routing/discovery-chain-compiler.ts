@@ -4,7 +4,7 @@
  */
 import type { ErrorReason } from '../../lib/errors.ts'
 import { chainProtocol } from '../config/protocol.ts'
-import { failoverTargets, mergedSplit, applyRedirect, type Target } from './chain-steps.ts'
+import { failoverTargets, inheritedFailover, mergedSplit, applyRedirect, type Target } from './chain-steps.ts'
 import { customizationHash, type Customization } from './customization-hash.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
 import {
@@ -24,6 +24,7 @@ import {
   type ServiceSplitter,
   type Split,
 } from '../config/routing-entry.ts'
+import { withHeirs } from './split-heirs.ts'
 import { internalSni } from '../names/sni.ts'
 import { defaultPartition, partitionOf } from '../names/partition-name.ts'
 
@@ -108,6 +109,7 @@ class ChainCompiler {
     const start = this.#router() ?? this.#splitterOrResolver(this.#destination({}, service))
     this.#refuseCycles(start.node)
     this.#flatten()
+    this.#findHeirs()
     const protocol = this.#effectiveProtocol()
     const reached = this.#reached(keyOf(start.node))
     const chain: DiscoveryChain = {
@@ -248,7 +250,11 @@ class ChainCompiler {
     const seen: string[] = []
     const via: string[] = []
     let target = from
+    /** The resolvers that have redirected so far. */
+    const redirecting: ServiceResolver[] = []
     for (;;) {
+      const kept = target.peer && !failover && redirecting.length > 0 ? this.#redirectedNode(target, redirecting) : undefined
+      if (kept !== undefined) return { node: kept, via }
       const id = targetId(target)
       const known = this.#nodes.get(`resolver:${id}`)
       if (known !== undefined) return { node: known, via }
@@ -260,6 +266,7 @@ class ChainCompiler {
       const redirected = entry?.redirect && applyRedirect(target, entry.redirect)
       if (redirected && targetId(redirected) !== id) {
         via.push(`service-resolver/${entry.name}`)
+        redirecting.push(entry)
         target = redirected
         continue
       }
@@ -270,6 +277,45 @@ class ChainCompiler {
       }
       return { node: this.#resolverNode(target, entry, failover), via }
     }
+  }
+
+  /**
+   * Returns the node for a redirect to a peer, with the settings of the redirecting resolvers and the failover that it inherits. Without
+   * any, it returns undefined. The node and its target have a name of their own, because a route that names the peer gets neither.
+   */
+  #redirectedNode(target: Target, redirecting: readonly ServiceResolver[]): ChainNode | undefined {
+    // As for a redirect within the cluster, the settings nearest to the target win.
+    const setting = <K extends keyof ServiceResolver>(key: K) => redirecting.findLast(each => each[key])?.[key]
+    const settings = {
+      connectTimeoutMs: setting('connectTimeoutMs'),
+      requestTimeoutMs: setting('requestTimeoutMs'),
+      loadBalancer: setting('loadBalancer'),
+    }
+    const { service } = target
+    // A local target with another protocol would make the chain invalid.
+    const hasSameProtocol = chainProtocol(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults()) === this.#protocol
+    const others = inheritedFailover(target, this.#destination({}, service), this.#entries.resolver(service)?.failover?.['*']).filter(
+      each => hasSameProtocol || this.#isForeign(each),
+    )
+    if (others.length === 0 && !Object.values(settings).some(Boolean)) return undefined
+    const id = `${targetId(target)}~${redirecting[0]!.name}`
+    const known = this.#nodes.get(`resolver:${id}`)
+    if (known !== undefined) return known
+    const { requestTimeoutMs, loadBalancer } = settings
+    const made = { ...this.#target(target, undefined), id, connectTimeoutMs: this.#connectTimeout(settings) }
+    this.#targets.set(id, made)
+    const resolver = { connectTimeoutMs: made.connectTimeoutMs, target: id, ...(requestTimeoutMs && { requestTimeoutMs }) }
+    const node: ChainNode = { type: 'resolver', name: id, resolver, ...(loadBalancer && { loadBalancer }) }
+    this.#add(node)
+    this.#addFailover(node, others)
+    return node
+  }
+
+  #addFailover(node: ChainNode, targets: readonly Target[]): void {
+    if (targets.length === 0) return
+    this.#nested(() => {
+      node.resolver!.failover = { targets: targets.map(each => this.#resolver(each, true).node.resolver!.target) }
+    })
   }
 
   #resolverNode(target: Target, entry: ServiceResolver | undefined, failover: boolean): ChainNode {
@@ -289,12 +335,7 @@ class ChainCompiler {
     this.#add(node)
     const { failover: sections = {} } = entry ?? {}
     const section = Object.hasOwn(sections, serviceSubset) ? sections[serviceSubset] : sections['*']
-    const targets = section ? failoverTargets(target, section) : []
-    if (targets.length > 0) {
-      this.#nested(() => {
-        node.resolver!.failover = { targets: targets.map(each => this.#resolver(each, true).node.resolver!.target) }
-      })
-    }
+    this.#addFailover(node, section ? failoverTargets(target, section) : [])
     return node
   }
 
@@ -319,7 +360,7 @@ class ChainCompiler {
     return defaults?.externalSni ? external(made, defaults.externalSni, entry) : made
   }
 
-  #connectTimeout(entry: ServiceResolver | undefined): number {
+  #connectTimeout(entry: Pick<ServiceResolver, 'connectTimeoutMs'> | undefined): number {
     const configured = entry?.connectTimeoutMs || defaultConnectTimeoutMs
     const wanted = this.#request.overrides?.overrideConnectTimeoutMs ?? 0
     if (wanted <= 0 || wanted === configured) return configured
@@ -392,6 +433,12 @@ class ChainCompiler {
         node.splits = flat
       }
     }
+  }
+
+  #findHeirs(): void {
+    const targetOf = (key: string) => this.#targets.get(this.#nodes.get(key)!.resolver!.target)!
+    for (const node of this.#nodes.values())
+      if (node.splits) node.splits = withHeirs(node.splits, targetOf, service => this.#entries.resolver(service)?.defaultSubset)
   }
 
   #flattened(split: CompiledSplit): CompiledSplit[] {

@@ -56,8 +56,19 @@ const wireNode = z.object({
 
 export const ChainNode = wireNode.extend({
   routes: z.array(wireRoute.extend({ via })).optional(),
-  /** `entry` names the original split, before nested splitters were flattened: `service-splitter/sp[0]`. */
-  splits: z.array(wireSplit.extend({ via, entry: z.string().default('') })).optional(),
+  splits: z
+    .array(
+      wireSplit.extend({
+        via,
+        /** The original split, before nested splitters were flattened: `service-splitter/sp[0]`. */
+        entry: z.string().default(''),
+        /** Equal for the splits that lead to the same service, here or in a peer. Absent if no other split could take over this one's calls. */
+        group: z.number().int().optional(),
+        /** True if the split inherits the weight of those in its group that cannot serve. */
+        isHeir: z.boolean().optional(),
+      }),
+    )
+    .optional(),
 })
 export type ChainNode = z.infer<typeof ChainNode>
 

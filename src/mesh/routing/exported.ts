@@ -100,8 +100,18 @@ function restricted(chain: DiscoveryChain): DiscoveryChain {
       node.resolver ? { ...node, resolver: { ...resolver, ...(targets.length > 0 && { failover: { targets } }) } } : node,
     ] as const
   })
-  const targets = Object.entries(chain.targets).filter(([, target]) => isOwnTarget(target, chain))
-  return { ...chain, nodes: Object.fromEntries(nodes) as DiscoveryChain['nodes'], targets: Object.fromEntries(targets) }
+  return { ...chain, nodes: Object.fromEntries(nodes) as DiscoveryChain['nodes'], targets: ownTargets(chain) }
+}
+
+/** Returns the local targets, without those that only a target elsewhere fails over to. */
+function ownTargets(chain: DiscoveryChain): DiscoveryChain['targets'] {
+  const isOwn = (id: string) => isOwnTarget(chain.targets[id]!, chain)
+  const used = new Set(
+    Object.values(chain.nodes).flatMap(({ resolver }) =>
+      resolver && isOwn(resolver.target) ? [resolver.target, ...(resolver.failover?.targets.filter(isOwn) ?? [])] : [],
+    ),
+  )
+  return Object.fromEntries(Object.entries(chain.targets).filter(([id]) => used.has(id)))
 }
 
 /** True for a target in the datacenter and the partition of its chain. */
@@ -133,7 +143,7 @@ export function withinPartition(chain: DiscoveryChain): DiscoveryChain {
 
 function withoutOthers(whole: DiscoveryChain): DiscoveryChain {
   const { serviceMeta: _, ...chain } = whole
-  const targets = Object.fromEntries(Object.entries(chain.targets).filter(([, target]) => isOwnTarget(target, chain)))
+  const targets = ownTargets(chain)
   const nodes: Record<string, ChainNode> = {}
   const leaves = (key: string) => chain.nodes[key]!.resolver !== undefined && !Object.hasOwn(targets, chain.nodes[key]!.resolver.target)
   for (const [key, node] of Object.entries(chain.nodes)) {
@@ -147,8 +157,15 @@ function withoutOthers(whole: DiscoveryChain): DiscoveryChain {
       const cut = ({ match }: Route) => ({ definition: { match }, nextNode: elsewhere.key, via: [] })
       nodes[key] = { ...node, routes: routes.map(each => (leaves(each.nextNode) ? cut(each.definition) : each)) }
     } else {
-      const cut = (weight: number) => ({ definition: { weight }, weight, nextNode: elsewhere.key, via: [], entry: '' })
-      nodes[key] = { ...node, splits: splits!.map(each => (leaves(each.nextNode) ? cut(each.weight) : each)) }
+      const cut = ({ weight, group }: { weight: number; group?: number | undefined }) => ({
+        definition: { weight },
+        weight,
+        nextNode: elsewhere.key,
+        via: [],
+        entry: '',
+        ...(group !== undefined && { group }),
+      })
+      nodes[key] = { ...node, splits: splits!.map(each => (leaves(each.nextNode) ? cut(each) : each)) }
     }
   }
   return { ...chain, nodes, targets, ...(leaves(chain.startNode) && { startNode: elsewhere.key, startVia: [] }) }

@@ -32,6 +32,10 @@ export interface SplitPlan {
   requestHeaders: HeaderEdit | undefined
   responseHeaders: HeaderEdit | undefined
   resolver: ResolverPlan
+  /** In hundredths of a percent. */
+  weight: number
+  /** The splits that take over this one's calls while it cannot serve (split-heirs.ts). It may be among them. */
+  heirs: readonly SplitPlan[] | undefined
 }
 
 export interface SplitterPlan {
@@ -107,6 +111,12 @@ export function chooseSplit({ ends, total, splits }: SplitterPlan, point: number
   let i = 0
   while (i < ends.length - 1 && at >= ends[i]!) i += 1
   return splits[i]!
+}
+
+/** Chooses among splits by their weights, for a random number in [0, 1). */
+export function chooseHeir(heirs: readonly SplitPlan[], point: number): SplitPlan | undefined {
+  let left = point * heirs.reduce((sum, { weight }) => sum + weight, 0)
+  return heirs.find(({ weight }) => (left -= weight) < 0)
 }
 
 /** Replaces the prefix of a path and keeps the query. A double slash at the joint becomes a single one. */
@@ -200,17 +210,23 @@ function compileNext(
   const splits: SplitPlan[] = []
   const ends: number[] = []
   let total = 0
-  for (const { definition, weight, nextNode, via, entry } of node.splits) {
+  const groups = new Map<number, SplitPlan[]>()
+  for (const { definition, weight, nextNode, via, entry, group, isHeir } of node.splits) {
     if (scaledWeight(weight) <= 0) continue
     total += scaledWeight(weight)
     ends.push(total)
+    if (group !== undefined && !groups.has(group)) groups.set(group, [])
+    const heirs = group === undefined ? undefined : groups.get(group)
     splits.push({
       entry,
       via,
       requestHeaders: compileRequestEdit(definition.requestHeaders, problems),
       responseHeaders: compileHeaderEdit(definition.responseHeaders, problems),
       resolver: compileResolver(chain, nextNode, resolvers, problems),
+      weight: scaledWeight(weight),
+      heirs,
     })
+    if (isHeir) heirs?.push(splits.at(-1)!)
   }
   if (splits.length > 0) return { kind: 'split', ends, total, splits }
   problems.push(`${key} has no split with a weight above 0: its requests fail`)

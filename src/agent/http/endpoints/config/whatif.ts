@@ -70,7 +70,7 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
   const found = await runInSlices(steps)
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
   // Pass no stored entry, because `restrictionWarnings` already compares the old and new restrictions and shows their values.
-  const warnings = write.flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered })))
+  const warnings = write.flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered, caller })))
   return json({
     Changed: found.changed.slice(0, limits.listed).map(each => ({
       Source: shown(each.call.source),

@@ -3,9 +3,9 @@ import { namePortAdvice } from '../../../../mesh/catalog/kubernetes.ts'
 import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
 import { datacenterNotes, entryNotes, sharedCaNotes } from '../../../../mesh/validation/entry-notes.ts'
-import { peerHashNotes } from '../../../../mesh/validation/peer-hash-notes.ts'
 import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../../mesh/validation/restrictions.ts'
 import { resolverTimeoutNotes } from '../../../../mesh/validation/timeout-notes.ts'
+import { unknownPeerNotes } from '../../../../mesh/validation/unknown-peer-notes.ts'
 import { beginsChain, compileWithChange } from '../../../catalog/entries/chains.ts'
 import { edgeNotes } from '../../../catalog/entries/edge-sources.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
@@ -24,6 +24,8 @@ interface Source {
   datacenter: string
   trustDomain: string
   reports?: Pick<ProxyReports, 'streamsOf'>
+  /** True if the reader lacks `peering:read`, and so must not learn which peers exist. */
+  hidesPeers?: boolean
 }
 
 interface Write {
@@ -54,19 +56,21 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
     ...(isInBatch ? [] : relatedNotes(entry, source)),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
     ...hostSourceNotes(entry, source),
+    ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name))),
     ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
     ...(isInBatch ? [] : subsetNotes(normal, source)),
   ]
 }
 
 /** The tables for the warnings of an API call, in which a warning names only services that the caller may read. */
-export function warningSource({ agent, unfiltered }: Pick<Call, 'agent' | 'unfiltered'>): Source {
+export function warningSource({ agent, unfiltered, caller }: Pick<Call, 'agent' | 'unfiltered' | 'caller'>): Source {
   return {
     tables: unfiltered,
     visible: agent.tables,
     datacenter: agent.config.datacenter,
     trustDomain: agent.ca.trustDomain,
     reports: agent.traffic.reports,
+    hidesPeers: !caller.authorizer.allows('peering', 'read'),
   }
 }
 
@@ -78,12 +82,7 @@ export function ownNotes(entry: ConfigEntry, datacenter: string, partition: stri
 /** Warnings about how the entry interacts with other config entries. */
 function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[] {
   const all = () => visible.configEntries().value
-  return [
-    ...peerHashNotes(entry, all),
-    ...resolverTimeoutNotes(entry, all),
-    ...edgeNotes(entry, tables),
-    ...furtherPortNotes(entry, tables, visible),
-  ]
+  return [...resolverTimeoutNotes(entry, all), ...edgeNotes(entry, tables), ...furtherPortNotes(entry, tables, visible)]
 }
 
 function hostSourceNotes(entry: ConfigEntry, { visible, reports }: Source): string[] {

@@ -4,7 +4,7 @@
 export const version = '0.4.0'
 
 /** The last format in agent/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
-export const dataFormat = 9
+export const dataFormat = 10
 
 /** Defined by scripts/build-program.js. */
 declare const ISTHMUS_COMMIT: string | undefined

@@ -5,6 +5,7 @@ import type { UserStreams } from '../lib/host/user-input.ts'
 import { cachedProxies } from '../proxy/control/cache.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { registrationNotes } from '../mesh/validation/registration-notes.ts'
+import { selectsInstancesMeta } from '../mesh/catalog/keyed-instances.ts'
 import { definedChecks } from '../mesh/catalog/registration.ts'
 import { isTypical, type ServiceDefinition } from '../mesh/catalog/service.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
@@ -47,6 +48,11 @@ function problemOfChecks(definition: ServiceDefinition, { admin }: PlaceFlags): 
   return `check ${JSON.stringify(ttl.id ?? ttl.name ?? 'with a ttl')} needs TTL updates from the app; set an address for them, such as --admin 127.0.0.1:19000`
 }
 
+/** Declares in a mesh gateway's registration what this release can do. An earlier release that registers the gateway again removes that. */
+export function withGatewayFeatures<Definition extends ServiceDefinition>(definition: Definition): Definition {
+  return definition.kind === 'mesh-gateway' ? { ...definition, meta: { ...definition.meta, [selectsInstancesMeta]: 'true' } } : definition
+}
+
 export function isElsewhere({ address }: Pick<AgentClient, 'address'>): boolean {
   return !address.startsWith('unix://') && !isLoopbackHost(hostOfUrl(address))
 }
@@ -60,7 +66,7 @@ export async function chooseRegistration(
 ): Promise<Registration> {
   const isOwn = hasOwnNode(flags, client)
   const file = sourceName(source)
-  const definition = await readService(source, context, isOwn ? 'files' : 'api')
+  const definition = withGatewayFeatures(await readService(source, context, isOwn ? 'files' : 'api'))
   const problem = problemOf(definition, kind) ?? (isOwn ? problemOfChecks(definition, flags) : undefined)
   if (problem !== undefined) throw new UserError(`${file}: ${problem}`)
   const named = otherPartition(definition.partition, client.partition ?? defaultPartition)

@@ -21,10 +21,10 @@ const { requestSerialize, requestDeserialize } = peerStreamService.streamResourc
 const travel = (message: ReplicationMessage) => requestDeserialize(requestSerialize(message))
 const open: ReplicationMessage_Open = { PeerID: 'id', StreamSecretID: 's', Remote: undefined }
 
-void t.test('the mark of an Open and its request for terms are six bytes behind what Consul has', async t => {
+void t.test('the mark of an Open and its requests for terms and instance keys are nine bytes behind what Consul has', async t => {
   const hex = (value: ReplicationMessage_Open) => requestSerialize({ Payload: { $case: 'open', value } }).toString('hex')
   t.equal(hex(open), '0a070a026964120173')
-  t.equal(hex(markOpen(open)), '0a0d0a026964120173c03e02d03e01')
+  t.equal(hex(markOpen(open)), '0a100a026964120173c03e02d03e01903f01')
   const back = travel({ Payload: { $case: 'open', value: markOpen(open) } }).Payload
   t.equal(back?.$case === 'open' && isMarked(back.value), true)
   t.equal(isMarked(open), false)
@@ -34,7 +34,7 @@ void t.test('the mark of an Open and its request for terms are six bytes behind 
 })
 
 void t.test('what rides on a heartbeat arrives', async t => {
-  t.equal(requestSerialize(markedHeartbeat).toString('hex'), '2a06c23e00e83e01')
+  t.equal(requestSerialize(markedHeartbeat).toString('hex'), '2a09c23e00e83e01903f01')
   t.same(readHeartbeat(travel(markedHeartbeat)), { marked: true, digest: undefined, answers: 0, digestRequest: 0, resend: [] })
   const hashes = Buffer.alloc(bucketCount * bucketBytes, 7)
   const digest = digestHeartbeat(hashes, 300)

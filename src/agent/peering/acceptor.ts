@@ -14,7 +14,7 @@ import {
   type ReplicationMessage_Open,
 } from '../../wire/gen/peerstream.ts'
 import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
-import { generationsOf, isMarked, termOf, wantsTerms, peerVersionOf } from '../../wire/freshness.ts'
+import { generationsOf, isMarked, termOf, extensionsOf, peerVersionOf } from '../../wire/freshness.ts'
 import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
 import type { SessionMonitor } from '../lib/session-monitor.ts'
 import { actingAs, refineActor } from '../lib/actor.ts'
@@ -215,7 +215,7 @@ export class Acceptor implements PeerStreamHandlers {
     if (!leads()) stream.close(ofFollower)
     if (stream.finished) return
     const handler = begin(peering, stream, { anew, term })
-    handler.open(isMarked(open), wantsTerms({ Payload: { $case: 'open', value: open } }))
+    handler.open(isMarked(open), extensionsOf({ Payload: { $case: 'open', value: open } }))
     stream.serve(handler)
   }
 

@@ -8,7 +8,7 @@ import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
-import { readHeartbeat, wantsTerms } from '../../wire/freshness.ts'
+import { extensionsOf, readHeartbeat, type Extensions } from '../../wire/freshness.ts'
 import { grpcCodes } from '../../wire/peer-stream.ts'
 import type { Changed, Tables } from '../catalog/tables/tables.ts'
 import type { SessionMonitor } from '../lib/session-monitor.ts'
@@ -34,11 +34,8 @@ export interface Link {
 
 /** Receives the events of a stream. */
 export interface StreamHandler {
-  /**
-   * `marked` is true if the accepted Open announced digest support (wire/freshness.ts). `sendsTerms` is true if it asked for the terms of
-   * shares.
-   */
-  open(marked?: boolean, sendsTerms?: boolean): void
+  /** `marked` is true if the accepted Open announced digest support (wire/freshness.ts). `extensions` has what else it asked for. */
+  open(marked?: boolean, extensions?: Extensions): void
   receive(message: ReplicationMessage): void
   ended(error: Status | undefined): void
 }
@@ -118,8 +115,8 @@ export class SessionDriver {
   }
 
   /** Starts the session; `link` must be up. */
-  open(marked = false, sendsTerms = false): void {
-    this.#options.exporter.sendsTerms = sendsTerms
+  open(marked = false, extensions?: Extensions): void {
+    this.#options.exporter.extensions = extensions
     this.#options.exporter.isMarked = marked
     this.dispatch({ type: 'opened', marked })
     this.#readExports()
@@ -133,9 +130,9 @@ export class SessionDriver {
     this.#lastHeardMs = this.#options.clock.monotonicMs()
     if (readHeartbeat(message)?.digest) this.#audit()
     const { exporter } = this.#options
-    if (!exporter.sendsTerms && this.#state.phase === 'open' && wantsTerms(message)) {
-      exporter.sendsTerms = true
-      this.#readExports()
+    if (!exporter.extensions && this.#state.phase === 'open') {
+      exporter.extensions = extensionsOf(message)
+      if (exporter.extensions) this.#readExports()
     }
     this.dispatch({ type: 'message', message })
     this.#chargeImport(this.#lastHeardMs)

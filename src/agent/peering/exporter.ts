@@ -10,6 +10,8 @@ import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { stoppedCheckName } from '../../mesh/catalog/single-host.ts'
 import { externalSni } from '../../mesh/names/sni.ts'
 import { meshGatewayId, serviceId } from '../../mesh/names/spiffe.ts'
+import type { Extensions } from '../../wire/freshness.ts'
+import { withKeyedInstances } from '../../wire/peer-instances.ts'
 import { withTerms } from '../../wire/peer-terms.ts'
 import { withOffer } from '../../wire/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../wire/gen/peering.ts'
@@ -20,6 +22,7 @@ import { exportedChecks, servingInstances } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { Changed, Reading, Tables } from '../catalog/tables/tables.ts'
 import { exportable, exportedNames } from './exported-names.ts'
+import { exportedInstances } from './exported-instances.ts'
 import { encodeSet, type EncodedSet } from './encoded-set.ts'
 import { noInstances, type ExportedResources, type ExportedResource } from './outbox.ts'
 import { addressesToWire, flatten, nodeToWire, toWire } from './instance-codec.ts'
@@ -89,8 +92,8 @@ export class Exporter {
   #exported: ExportedResources | undefined
   /** Whether the peer of the current stream has identified itself as isthmus. */
   isMarked = false
-  /** Whether the peer has asked for the terms of its shares. */
-  sendsTerms = false
+  /** What the peer of the current stream has asked for beyond Consul's protocol. */
+  extensions: Extensions | undefined
   #made = new Map<string, Made>()
   /** Computing the terms reads the intentions of all peers, which would be too much for every digest. */
   #madeTerms = { from: [] as unknown[], json: '' }
@@ -134,7 +137,7 @@ export class Exporter {
     for (const row of rows) {
       const before = this.#rows.get(row.name)!
       if (before.ordinary !== row.ordinary || !isSameList(before.topics, row.topics)) return undefined
-      if (this.sendsTerms && before.chain !== row.chain && !isSameJson(before.chain, row.chain)) return undefined
+      if (this.extensions?.terms && before.chain !== row.chain && !isSameJson(before.chain, row.chain)) return undefined
     }
     let flipped = false
     for (const row of rows) if (this.#keep(row)) flipped = true
@@ -207,7 +210,7 @@ export class Exporter {
     for (const each of rows) if (!this.#isVirtual(each.name)) this.#services.set(each.name, this.#plain(each, made))
     const rootReading = ca.roots()
     const { roots } = note(rootReading)
-    const terms = this.sendsTerms ? this.#terms(rows, note) : undefined
+    const terms = this.extensions?.terms ? this.#terms(rows, note) : undefined
     const exported: ExportedResources = {
       names,
       list: this.#make(made, 'list', [names.join('\n'), terms], () =>
@@ -287,8 +290,14 @@ export class Exporter {
     const isServedElsewhere =
       usable.some(each => each.isHealthy && !isSameName(each.service, name)) && plain.length > 0 && !plain.some(isHealthy)
     const mark = row.isUnserved ? unservedMeta : isServedElsewhere ? servedElsewhereMeta : undefined
-    const from = [this.#gateways.index, this.#sharings, protocol, mark, ...others]
-    return this.#make(into, `virtual ${name}`, from, () => encodeNodes(this.#synthetic(row, others, mark)))
+    const keyed = chain && this.extensions?.instances ? JSON.stringify(exportedInstances(chain, peer, tables)) : undefined
+    const from = [this.#gateways.index, this.#sharings, protocol, mark, keyed, ...others]
+    return this.#make(into, `virtual ${name}`, from, () => {
+      const proxies = this.#synthetic(row, others, mark)
+      const [first] = proxies
+      if (first && keyed) first.Service = withKeyedInstances(first.Service!, keyed)
+      return encodeNodes(proxies)
+    })
   }
 
   #plain({ name, plain }: Row, into: Map<string, Made>): ExportedResource {

@@ -5,6 +5,7 @@
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import { isTypical, type CheckServiceNode, type ServiceAddress } from '../../mesh/catalog/service.ts'
 import * as wire from '../../wire/gen/service.ts'
+import { keyedInstancesOf } from '../../wire/peer-instances.ts'
 import { exportedChecks, exportedOutput } from '../catalog/liveness-check.ts'
 
 export type Read<T> = { ok: true; value: T } | { ok: false; message: string }
@@ -144,6 +145,7 @@ function portOf({ Port, Ports }: wire.NodeService): number {
 function serviceFromWire(service: wire.NodeService, peerName: string): CheckServiceNode['service'] {
   const meta = service.Connect?.PeerMeta
   const weights = service.Weights
+  const keyedInstances = meta && keyedInstancesOf(service)
   return {
     ...(service.Kind !== '' && { kind: service.Kind }),
     id: service.ID,
@@ -171,6 +173,7 @@ function serviceFromWire(service: wire.NodeService, peerName: string): CheckServ
       expose: {},
     },
     connect: meta ? { peerMeta: { sni: meta.SNI, spiffeId: meta.SpiffeID, protocol: meta.Protocol || 'tcp' } } : {},
+    ...(keyedInstances && { keyedInstances }),
     peerName,
     ...localityOf(service.Locality),
     createIndex: 0,

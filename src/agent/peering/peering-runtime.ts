@@ -157,7 +157,7 @@ export class PeeringRuntime {
     })
     this.#driver = driver
     return {
-      open: (marked, sendsTerms) => driver.open(marked, sendsTerms),
+      open: (marked, extensions) => driver.open(marked, extensions),
       receive: message => driver.receive(message),
       ended: error => driver.dispatch(error ? { type: 'ended', error } : { type: 'ended' }),
     }

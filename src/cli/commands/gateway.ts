@@ -21,7 +21,7 @@ import type { CliContext } from '../context.ts'
 import { withJoinFlag } from '../service-flags.ts'
 import { inheritsSockets, runProxy, withProxyFlags, type ProxyFlags } from '../process/proxy-process.ts'
 import { AgentRegistration } from '../../registration/agent-registration.ts'
-import { addressOf, chooseRegistration, isElsewhere } from '../../registration/choose.ts'
+import { addressOf, chooseRegistration, isElsewhere, withGatewayFeatures } from '../../registration/choose.ts'
 import type { Registration } from '../../registration/registration.ts'
 
 export const gatewayKinds = ['mesh', 'ingress', 'api', 'terminating'] as const
@@ -166,7 +166,7 @@ export function gatewayDefinition(
 
 async function fromFlags(flags: GatewayFlags, client: AgentClient): Promise<Registration> {
   const { kind, name = `${kind}-gateway`, address, wanAddress, cacheDir, node } = flags
-  const definition = gatewayDefinition(kind, name, address!, wanAddress)
+  const definition = withGatewayFeatures(gatewayDefinition(kind, name, address!, wanAddress))
   if ((node ?? flags.join) !== undefined || isElsewhere(client)) {
     const { NodeRegistration } = await import('../../registration/node-registration.ts')
     return new NodeRegistration({

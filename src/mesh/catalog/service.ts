@@ -3,6 +3,7 @@
  * contain.
  */
 import * as z from 'zod'
+import type { KeyedInstances } from './keyed-instances.ts'
 import { CheckDefinition, HealthCheck } from './check.ts'
 import { struct } from '../config/entry-members.ts'
 import { Locality, Node } from './node.ts'
@@ -93,6 +94,8 @@ export const NodeService = z.object({
    * registration.
    */
   runsElsewhere: z.boolean().optional().meta({ internal: true }),
+  /** Set on one virtual proxy of an imported service, if callers may choose among the sidecars behind the peer's gateways. */
+  keyedInstances: z.custom<KeyedInstances>().optional().meta({ internal: true }),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
 })

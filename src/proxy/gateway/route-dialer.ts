@@ -10,6 +10,9 @@ import type { Picker } from '../../mesh/balance/picker.ts'
 import type { GatewayRoute, EndpointsPlan } from '../../mesh/plan/plan.ts'
 import { noDescriptors, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { addressOf, names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
+import { keyedEndpoints } from '../../mesh/snapshot/instance-keys.ts'
+import { instanceKeyIn } from '../../wire/instance-protocol.ts'
+import { peekProtocols } from '../identity/sni-peek.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ProxyMetrics, Tally } from '../telemetry/metrics.ts'
 import { EndpointLog } from '../upstream/endpoint-log.ts'
@@ -63,9 +66,17 @@ export class RouteDialer {
 
   /**
    * Connects and sends the ClientHello. Undefined if no endpoint is reached. A sidecar whose app is down closes the connection before its
-   * handshake; the hello then goes to another instance.
+   * handshake; the hello then goes to another instance, unless the caller has named the instance.
    */
   async dial(route: GatewayRoute, client: Client, hello: Buffer): Promise<Connected | undefined> {
+    const key = route.scope === 'exported' && route.peer !== '' ? instanceKeyIn(peekProtocols(hello)) : undefined
+    if (key !== undefined) {
+      // The key is looked up among the endpoints of the route, so it reaches nothing that the server name alone does not.
+      const endpoint = keyedEndpoints(route.endpoints).get(key)
+      const connected = endpoint && (await this.#connect(route, endpoint, client))
+      connected?.stream.write(hello)
+      return connected
+    }
     const tried = new Set<string>()
     for (let left = isRemote(route) ? 0 : refusals.max; ; left -= 1) {
       const connected = await this.#dialAny(route, client, tried)

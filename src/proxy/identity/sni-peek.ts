@@ -8,6 +8,7 @@
 export const maxHelloBytes = 16_384
 /** Maximum number of TLS records that a ClientHello may be split into. */
 const maxFragments = 64
+const extensionTypes = { serverName: 0, alpn: 16 } as const
 
 export type Peek =
   | { state: 'more' }
@@ -24,7 +25,20 @@ const noServerName: Peek = { state: 'refused', reason: 'no-server-name' }
 /** Parses the server name. `bytes` must hold everything received so far, not only the latest chunk. */
 export function peekServerName(bytes: Buffer): Peek {
   const hello = handshakeMessage(bytes)
-  return Buffer.isBuffer(hello) ? serverName(hello) : hello
+  const extension = Buffer.isBuffer(hello) ? extensionOf(hello, extensionTypes.serverName) : hello
+  return Buffer.isBuffer(extension) ? hostName(extension) : (extension ?? noServerName)
+}
+
+/** Returns the ALPN protocols (RFC 7301) of a complete ClientHello, up to the first malformed one. */
+export function peekProtocols(bytes: Buffer): string[] {
+  const hello = handshakeMessage(bytes)
+  const extension = Buffer.isBuffer(hello) ? extensionOf(hello, extensionTypes.alpn) : undefined
+  const list = Buffer.isBuffer(extension) ? new Reader(extension).vector(2) : undefined
+  if (!list) return []
+  const reader = new Reader(list)
+  const protocols: string[] = []
+  for (let name = reader.vector(1); name; name = reader.vector(1)) protocols.push(name.toString('latin1'))
+  return protocols
 }
 
 /** The body of the first handshake message, put together from its records (RFC 8446 5.1). */
@@ -61,8 +75,8 @@ function handshakeMessage(bytes: Buffer): Buffer | Peek {
   return malformed
 }
 
-/** Walks one ClientHello to its server_name extension. */
-function serverName(hello: Buffer): Peek {
+/** Validates a ClientHello, and returns the body of one extension; undefined if it has no such extension. */
+function extensionOf(hello: Buffer, wanted: number): Buffer | Peek | undefined {
   const reader = new Reader(hello)
   // legacy_version 3.x, random, then the three vectors that come before the extensions.
   const version = reader.take(2)
@@ -72,20 +86,20 @@ function serverName(hello: Buffer): Peek {
   const compressions = reader.vector(1)
   if (!session || session.length > 32 || !ciphers || ciphers.length < 2 || ciphers.length % 2 !== 0 || !compressions?.length)
     return malformed
-  if (reader.left === 0) return noServerName
+  if (reader.left === 0) return undefined
   const extensions = reader.vector(2)
   if (!extensions || reader.left !== 0) return malformed
   const list = new Reader(extensions)
   const seen = new Set<number>()
-  let name: Buffer | undefined
+  let found: Buffer | undefined
   while (list.left > 0) {
     const type = list.take(2)?.readUInt16BE(0)
     const body = list.vector(2)
     if (type === undefined || !body || seen.has(type)) return malformed
     seen.add(type)
-    if (type === 0) name = body
+    if (type === wanted) found = body
   }
-  return name ? hostName(name) : noServerName
+  return found
 }
 
 /**

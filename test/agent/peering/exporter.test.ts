@@ -4,9 +4,11 @@ import t, { type Test } from 'tap'
 import { Exporter } from '../../../src/agent/peering/exporter.ts'
 import type { ExportedResource } from '../../../src/agent/peering/outbox.ts'
 import { fromWire } from '../../../src/agent/peering/instance-codec.ts'
+import { selectsInstancesMeta } from '../../../src/mesh/catalog/keyed-instances.ts'
 import { stoppedCheckName } from '../../../src/mesh/catalog/single-host.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../../src/wire/gen/peering.ts'
 import { ExportedService, ExportedServiceList } from '../../../src/wire/gen/peerstream.ts'
+import { keyedInstancesOf } from '../../../src/wire/peer-instances.ts'
 import { recordedMessages } from '../../wire/recordings.ts'
 import { entryOf } from '../../support/chain-entries.ts'
 import { Cluster } from './cluster.ts'
@@ -319,4 +321,43 @@ void t.test('the topics of a reading cover every change of what it read', async 
   t.equal(await changes(() => cluster.ca.rotate()), true)
   t.equal(await changes(() => cluster.export({ web: ['shape'], api: ['shape'] })), true)
   t.equal(await changes(() => cluster.register('z', 'zzz', 'unrelated')), false)
+})
+
+void t.test('an isthmus peer gets the keys of the healthy sidecars, while every gateway can select by them', async t => {
+  const { cluster, exporter, read } = await scene(t)
+  const proxy = { destinationServiceName: 'api', mode: '', meshGateway: {}, expose: {} }
+  const addSidecar = (id: string, status: string, more = {}) =>
+    cluster.register('n', id, 'api-proxy', status, { kind: 'connect-proxy', proxy, ...more })
+  const addGateway = (id: string, status: string, meta = {}) => cluster.register('n', id, 'gateway', status, { kind: 'mesh-gateway', meta })
+  const write = (Kind: string, fields: object) => cluster.configEntries.write(entryOf({ Kind, Name: 'api', ...fields }))
+  const sent = () => keyedInstancesOf(read().services.get('api-sidecar-proxy')!.Nodes[0]!.Service!)
+  const weights = () => Object.values(sent()?.weights ?? {}).sort((a, b) => a - b)
+  await addGateway('new', 'passing', { [selectsInstancesMeta]: 'true' })
+  await addSidecar('a', 'passing', { meta: { v: '1' } })
+  await addSidecar('b', 'passing', { meta: { v: '1' }, weights: { passing: 2, warning: 1 } })
+  await addSidecar('c', 'passing', { weights: { passing: 3, warning: 1 } })
+  await addSidecar('d', 'critical')
+  await cluster.export({ api: ['shape'] })
+  t.equal(sent(), undefined, 'a peer that has not asked gets none')
+  exporter.extensions = { terms: false, instances: true }
+  t.strictSame(weights(), [1, 2, 3], 'a critical sidecar has no key')
+
+  await write('service-resolver', {
+    DefaultSubset: 'v1',
+    Subsets: { v1: { Filter: 'Service.Meta.v == 1' } },
+    LoadBalancer: { Policy: 'random' },
+  })
+  t.strictSame(weights(), [1, 2], 'nor has one outside the subset')
+  t.equal(sent()?.loadBalancer?.policy, 'random', 'the policy is sent along')
+  await addSidecar('a', 'critical', { meta: { v: '1' } })
+  t.equal(sent(), undefined, 'a single instance needs no key')
+  await addSidecar('a', 'passing', { meta: { v: '1' } })
+
+  await addGateway('old', 'passing')
+  t.equal(sent(), undefined, 'an Envoy or an earlier release among the gateways would ignore them')
+  await addGateway('old', 'critical')
+  t.strictSame(weights(), [1, 2], 'unless it gets no calls')
+  await write('service-defaults', { Protocol: 'http' })
+  await write('service-splitter', { Splits: [{ Weight: 100 }] })
+  t.equal(sent(), undefined, 'a name whose gateway terminates TLS has none')
 })

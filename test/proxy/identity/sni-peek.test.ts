@@ -2,13 +2,13 @@
 import { connect } from 'node:tls'
 import { createServer, type AddressInfo } from 'node:net'
 import t from 'tap'
-import { maxHelloBytes, peekServerName } from '../../../src/proxy/identity/sni-peek.ts'
+import { maxHelloBytes, peekProtocols, peekServerName } from '../../../src/proxy/identity/sni-peek.ts'
 import { array, assert, nat, property, tuple, uint8Array } from '../../support/fast-check.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 
 /** The ClientHello that Node's own TLS sends. */
-async function captureHello(servername: string | undefined): Promise<Buffer> {
+async function captureHello(servername: string | undefined, ALPNProtocols: string[] = []): Promise<Buffer> {
   return new Promise(resolve => {
     const server = createServer(socket => {
       socket.once('data', hello => {
@@ -18,7 +18,12 @@ async function captureHello(servername: string | undefined): Promise<Buffer> {
       })
     })
     server.listen(0, '127.0.0.1', () => {
-      const client = connect({ port: (server.address() as AddressInfo).port, host: '127.0.0.1', ...(servername ? { servername } : {}) })
+      const client = connect({
+        port: (server.address() as AddressInfo).port,
+        host: '127.0.0.1',
+        ALPNProtocols,
+        ...(servername ? { servername } : {}),
+      })
       client.on('error', () => {})
     })
   })
@@ -39,6 +44,13 @@ const name = 'API.default.default.cluster-one.external.e34756cd-9482-b0b5-868a-3
 
 t.test('the name of a real ClientHello is read in lower case', async t => {
   t.strictSame(peekServerName(await captureHello(name)), { state: 'done', sni: name.toLowerCase() })
+})
+
+t.test('the ALPN protocols of a real ClientHello are read', async t => {
+  const hello = await captureHello(name, ['h2', 'other/1'])
+  t.strictSame(peekProtocols(hello), ['h2', 'other/1'], 'in their order')
+  t.strictSame(peekProtocols(refragment(hello, 100)), ['h2', 'other/1'], 'also from several records')
+  t.strictSame(peekProtocols(await captureHello(name)), [], 'a hello may have none')
 })
 
 t.test('every proper prefix of a ClientHello needs more and nothing else', async t => {
@@ -91,8 +103,8 @@ t.test('two names, two name extensions and a name with a control character are r
   t.strictSame(peekServerName(asAlpn), { state: 'refused', reason: 'malformed' })
 })
 
-t.test('mutated hellos never throw, and never yield a name that is not in the bytes', async t => {
-  const hello = await captureHello(name)
+t.test('mutated hellos never throw, and never yield a name or a protocol that is not in the bytes', async t => {
+  const hello = await captureHello(name, ['h2', 'other/1'])
   assert(
     property(
       array(tuple(nat(hello.length - 1), nat(255)), { maxLength: 6 }),
@@ -101,6 +113,7 @@ t.test('mutated hellos never throw, and never yield a name that is not in the by
       (changes, cut, tail) => {
         const bytes = Buffer.concat([hello.subarray(0, cut), tail, hello.subarray(cut)]).subarray(0, maxHelloBytes)
         for (const [at, value] of changes) bytes[at] = value
+        if (!peekProtocols(bytes).every(each => bytes.includes(each, 0, 'latin1'))) return false
         const peek = peekServerName(bytes)
         return peek.state !== 'done' || bytes.toString('latin1').toLowerCase().includes(peek.sni)
       },

@@ -121,7 +121,7 @@ export interface MetricDescription {
   help: string
   labelNames: string[]
   /** How the values of several workers are combined. Default: their sum. */
-  aggregator?: 'sum' | 'max'
+  aggregator?: 'sum' | 'min' | 'max'
 }
 
 /** A metric whose values are kept elsewhere, and read at each scrape. */

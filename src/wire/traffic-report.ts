@@ -20,6 +20,8 @@ export const reportLimits = {
   usage: 256,
   usagePerOrigin: 32,
   targets: 8,
+  /** The most services of peers for which one upstream's calls are counted. */
+  served: 32,
   guestRefusals: 64,
   limits: 64,
   buckets: 48,
@@ -83,6 +85,20 @@ export const CallCounts = Counts.extend({
 })
 export type CallCounts = z.infer<typeof CallCounts>
 
+/** A target that the proxy has left, or an instance of it that the proxy has ejected. */
+export const AvoidedTarget = z.object({
+  ...otherEnd,
+  /** The target as `isthmus why` names it. */
+  name,
+  /** The address of the instance, or its key at a peer. Absent if the whole target is left. */
+  endpoint: name.optional(),
+  /** One of `avoidanceCauses`; later releases may add more. */
+  cause: name,
+  /** Absent if the target returns as soon as it is healthy and can be reached. */
+  nextTrialMs: count.optional(),
+})
+export type AvoidedTarget = z.infer<typeof AvoidedTarget>
+
 export const UpstreamCounts = CallCounts.extend({
   ...otherEnd,
   /** Set if all calls now go to one service of a peer or of another partition. */
@@ -91,6 +107,9 @@ export const UpstreamCounts = CallCounts.extend({
   deniedBy: z.array(Target.extend({ count })).max(reportLimits.targets).optional(),
   /** The failover targets currently in use, named as in `isthmus why`. */
   failovers: z.array(name).max(reportLimits.targets).optional(),
+  /** The calls that went to services of peers, if the upstream does not itself name a peer. Earlier releases do not send it. */
+  servedBy: z.array(Counts.extend(otherEnd)).max(reportLimits.served).optional(),
+  avoided: z.array(AvoidedTarget).max(reportLimits.targets).optional(),
 })
 export type UpstreamCounts = z.infer<typeof UpstreamCounts>
 
@@ -156,6 +175,8 @@ export const TrafficReport = z.object({
   inbound: CallCounts,
   callers: z.array(CallerCounts).max(reportLimits.usage).optional(),
   upstreams: z.array(UpstreamCounts).max(reportLimits.upstreams),
+  /** True if an upstream without `servedBy` has sent no call to a peer, unless it names one. Earlier releases do not send it. */
+  countsServed: z.boolean().optional(),
   /** Upstreams whose local port cannot be bound. */
   unbound: z.array(z.object(otherEnd)).max(reportLimits.upstreams).optional(),
   /** True while a sidecar has not tried all its ports, so that `unbound` is incomplete. */

@@ -8,6 +8,7 @@ import { shown } from '../../mesh/names/service-name.ts'
 import { shortTime, type Problem, type ProxyCondition, type Rates } from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
+import { ofAvoided } from './avoided-problems.ts'
 import { ofUnreadyPods } from './unready-pods.ts'
 import { usageRates } from '../traffic/caller-rows.ts'
 import { explainClosed } from '../traffic/failure-causes.ts'
@@ -296,7 +297,7 @@ function* ofUpstreams(
       }
     } else if (requests === 0 && connections === 0 && each.failedConnections > 0)
       yield { ...calls, kind: 'upstream-failing', text: `New connections ${between} fail.` }
-    else if (kind === 'sidecar' && each.failedConnections > 0 && known.rate === 0 && failovers.size === 0) {
+    else if (kind === 'sidecar' && each.failedConnections > 0 && known.rate === 0 && failovers.size === 0 && !each.avoided) {
       const text = `${source} cannot connect to some endpoints of ${destination}; its calls go to the others.`
       yield { ...calls, kind: 'upstream-failing', text, advice: `The log of the sidecar of ${source} names the ejected endpoints.` }
     }
@@ -309,7 +310,8 @@ function* ofUpstreams(
       const text = `${denied < 0.01 ? 'Some' : percent(denied)} of the calls ${between} are denied${at(target)}, by the intentions of ${ownerName(target)}.`
       yield { ...calls, peer: target.peer, kind: 'upstream-refusing', severity: severityOf(denied), text }
     }
-    if (failovers.size > 0) {
+    for (const found of ofAvoided(each, between)) yield { ...calls, ...found }
+    if (failovers.size > 0 && !each.avoided?.some(({ endpoint }) => endpoint === undefined)) {
       const text = `Calls ${between} have failed over to ${[...failovers].join(', ')}: the preferred target is not healthy, or cannot be reached.`
       yield { ...calls, kind: 'upstream-failover', text }
     }

@@ -31,7 +31,7 @@ const weak = { weak: true }
 
 type Traffic = Pick<
   UpstreamResource,
-  'connectTimeoutMs' | 'requestTimeoutMs' | 'balance' | 'limits' | 'passiveHealthCheck' | 'tcpMultiplexing'
+  'connectTimeoutMs' | 'requestTimeoutMs' | 'balance' | 'limits' | 'passiveHealthCheck' | 'tcpMultiplexing' | 'hasOwnPolicy'
 >
 
 export function trafficOf({ upstream, client, resolver, peered, locality }: TrafficSources): Traffic {
@@ -39,6 +39,7 @@ export function trafficOf({ upstream, client, resolver, peered, locality }: Traf
   if (resolver?.requestTimeoutMs) traffic.requestTimeoutMs = Math.max(0, resolver.requestTimeoutMs)
   const balance = balanceOf(resolver?.loadBalancer, upstream.config, locality)
   if (balance) traffic.balance = balance
+  if (peered && resolver?.loadBalancer?.policy) traffic.hasOwnPolicy = true
   const { config = {} } = upstream
   if (config['tcp_multiplexing'] === false) traffic.tcpMultiplexing = false
   const override = overrideFor(upstream, client)
@@ -95,7 +96,7 @@ function outlierOf(check: PassiveHealthCheck, peered: boolean): OutlierLimits {
   if (check.enforcingConsecutive5xx !== undefined) given.enforcingPercent = check.enforcingConsecutive5xx
   // Consul sets 100 for peers, because a single gateway could otherwise never be ejected. The isthmus proxy never ejects the last endpoint.
   if (peered) given.maxEjectionPercent = 100
-  else if (check.maxEjectionPercent !== undefined) given.maxEjectionPercent = check.maxEjectionPercent
+  if (check.maxEjectionPercent !== undefined) given[peered ? 'maxInstancePercent' : 'maxEjectionPercent'] = check.maxEjectionPercent
   if (check.baseEjectionTimeMs) given.baseEjectionMs = check.baseEjectionTimeMs
   return OutlierLimits.parse(given)
 }
@@ -104,7 +105,7 @@ function outlierOf(check: PassiveHealthCheck, peered: boolean): OutlierLimits {
  * Builds the load balancing settings. Two options of an upstream's Config are extensions: `slow_start_ms`, and `prioritize_by_locality`
  * (`failover`), which Consul accepts only in a resolver of its enterprise edition.
  */
-function balanceOf(given: LoadBalancer | undefined, config: Upstream['config'], locality: Locality | undefined): Balance | undefined {
+export function balanceOf(given: LoadBalancer | undefined, config?: Upstream['config'], locality?: Locality): Balance | undefined {
   const slowStartMs = numberOf(config?.['slow_start_ms']) ?? 0
   const policy = balancePolicies.find(each => each === given?.policy)
   const near = config?.['prioritize_by_locality'] === 'failover' ? locality : undefined

@@ -9,7 +9,7 @@ import type { ProxyDefaults, ServiceDefaults } from '../../mesh/config/config-en
 import type { Locality } from '../../mesh/catalog/node.ts'
 import { type CheckServiceNode, leadsToService, type NodeService, type PeerMeta, type Upstream } from '../../mesh/catalog/service.ts'
 import { protocolIn } from '../../mesh/sharing/terms.ts'
-import { addressOf, names, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
+import { addressOf, names, type Endpoints, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { isDownAtPeer } from '../catalog/imports/down-at-peer.ts'
 import { ReadSet } from '../catalog/tables/read-set.ts'
 import { storedImportsOf } from '../catalog/tables/stored-imports.ts'
@@ -24,7 +24,7 @@ import { snapshotLimits, type SnapshotBuilder, type SnapshotContext, type Snapsh
 import { needsOwnGateway } from './reverse.ts'
 import { rootsOfPeer } from './roots.ts'
 import { addSubscribedNames } from './subscribed-names.ts'
-import { overrideFor, trafficOf, upstreamIn } from './traffic.ts'
+import { balanceOf, overrideFor, trafficOf, upstreamIn } from './traffic.ts'
 
 export function addUpstreams(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const proxy = instance.service
@@ -138,8 +138,24 @@ export function peerTarget(
     : theirs
   if (local && builder.read(context.tables.peering(peer))?.found?.way === 'reverse') endpoints.isReverse = true
   if (hasNoInstance(service, peer, builder, context)) builder.add('endpoints', name, allDown(endpoints))
-  else builder.add('endpoints', name, { ...endpoints, instances: healthyInstances(service, peer, builder, context) })
+  else
+    builder.add('endpoints', name, {
+      ...endpoints,
+      instances: healthyInstances(service, peer, builder, context),
+      ...keyedIn(instances, dialled, context),
+    })
   return { service, peer, protocol: meta.protocol, sni: meta.sni[0]!, spiffeIds: meta.spiffeId, endpoints: name, ...shareEnd }
+}
+
+/** Returns the instances that the peer lets callers choose among, if it has sent at least two. */
+function keyedIn(
+  proxies: readonly CheckServiceNode[],
+  { proxy }: Dialled,
+  { datacenter, node }: SnapshotContext,
+): Pick<Endpoints, 'keyed'> {
+  const { weights = {}, loadBalancer } = proxies.find(each => each.service.keyedInstances)?.service.keyedInstances ?? {}
+  if (Object.keys(weights).length < 2) return {}
+  return { keyed: { weights, balance: balanceOf(loadBalancer), caller: `${datacenter}/${node}/${proxy.id}` } }
 }
 
 /** Whether any upstream of the proxy has a mesh gateway mode other than `local`. */

@@ -215,11 +215,14 @@ function serviceRows(
       if (!mayRead(by, each)) continue
       const { sum, targets } = entryOf(upstreams, shown(each), () => ({ ...otherEnd(each), sum: new RateSum(), targets: new TargetSum() }))
       sum.add(each, report)
-      targets.add(each, report.windowMs)
+      targets.add(each, report)
       // Skip mesh gateways, because they forward calls that a sidecar has already counted.
       if (kind !== 'sidecar' || each.partition) continue
       const peer = each.peer || entryOf(redirects, each.service, () => redirectOf(each.service, tables))
-      if (peer !== '') entryOf(toPeers, peer, () => new RateSum()).add(each, report)
+      // A proxy of an earlier release does not say who served its calls. Only those of a redirect can then be attributed.
+      const isAttributed = report.countsServed && each.peer === ''
+      for (const served of isAttributed ? (each.servedBy ?? []) : [{ ...each, peer }])
+        if (served.peer !== '') entryOf(toPeers, served.peer, () => new RateSum()).add(served, report)
     }
   }
   // The callers of a service reveal its intentions, so listing them needs `intention:read`.
@@ -231,6 +234,8 @@ function serviceRows(
       counts: isNamed(each) ? each : { ...each, service: '', peer: '', partition: undefined },
     })),
   )
+  // A failure's detail may name the address or the identity of any instance, so it needs read access to all services and nodes.
+  const seesDetails = by.allowsAll('service', 'read') && by.allowsAll('node', 'read')
   const traffic: ServiceTraffic = {
     service,
     kind,
@@ -244,12 +249,10 @@ function serviceRows(
     ...(usage.length > 0 && { callers: callerRows(usage) }),
     ...historySum(reports.flatMap(({ history = [] }) => history.filter(each => each.peer === ''))),
     upstreams: [...upstreams.values()]
-      .map(each => ({ ...otherEnd(each), ...upstreamRates(each.sum), ...ofTargets(each.targets) }))
+      .map(each => ({ ...otherEnd(each), ...upstreamRates(each.sum), ...ofTargets(each.targets, by, seesDetails) }))
       .sort((a, b) => b.requests - a.requests)
       .slice(0, reportLimits.upstreams),
   }
-  // A failure's detail may name the address or the identity of any instance, so it needs read access to all services and nodes.
-  const seesDetails = by.allowsAll('service', 'read') && by.allowsAll('node', 'read')
   const failuresOf = ({ failures }: RateSum) => (seesDetails ? failures : { ...failures, detail: publicDetail(failures) })
   const ofUpstream = ({ sum, targets }: { sum: RateSum; targets: TargetSum }): UpstreamFailures => {
     const { reason, target } = sum.failures
@@ -280,9 +283,34 @@ function upstreamRates({ rates, failures }: RateSum): Rates {
   return rates.requests > 0 || rates.failedConnections > 0 ? rates : { ...rates, failedConnections: rounded(failures.rate) }
 }
 
-function ofTargets({ denials, failovers }: TargetSum): Pick<UpstreamTraffic, 'denied' | 'failovers'> {
+function ofTargets(
+  targets: TargetSum,
+  by: Authorizer,
+  seesDetails: boolean,
+): Pick<UpstreamTraffic, 'denied' | 'failovers' | 'servedBy' | 'avoided'> {
+  const { denials, failovers } = targets
   const denied = rounded([...denials.values()].reduce((sum, { rate }) => sum + rate, 0))
-  return { ...(denied > 0 && { denied }), ...(failovers.size > 0 && { failovers: [...failovers] }) }
+  const servedBy = [...targets.served.values()]
+    .filter(({ target }) => mayRead(by, target))
+    .map(({ target, sum }) => Object.assign(otherEnd(target), sum.rates))
+    .sort((a, b) => b.requests - a.requests)
+  const avoided = [...targets.avoided.values()]
+    .filter(each => mayRead(by, each))
+    .slice(0, reportLimits.targets)
+    .map(({ name, peer, endpoint, cause, nextTrialMs }) => ({
+      target: name,
+      peer,
+      // A peer's key reveals nothing, but a local address does.
+      endpoint: endpoint && peer === '' && !seesDetails ? '' : endpoint,
+      cause,
+      nextTrialSeconds: nextTrialMs === undefined ? undefined : Math.ceil(nextTrialMs / 1000),
+    }))
+  return {
+    ...(denied > 0 && { denied }),
+    ...(failovers.size > 0 && { failovers: [...failovers] }),
+    ...(servedBy.length > 0 && { servedBy }),
+    ...(avoided.length > 0 && { avoided }),
+  }
 }
 
 /** Converts an edge gateway's upstream counts to inbound counts. An upstream connection corresponds to a client's connection only for TCP. */

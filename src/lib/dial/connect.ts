@@ -26,6 +26,8 @@ export interface DialFailure {
   proxyProblem?: string
   /** The other end accepted the connection, and then did not finish the handshake in time. */
   wasAccepted?: boolean
+  /** Set by a dial within the mesh if the TCP connection was established, so that the handshake has failed. */
+  wasConnected?: boolean
   /** Set if the server's certificate is refused for its dates. */
   dateFault?: { early: boolean; text: string } | undefined
   /** Set by `dialPublicTls` if the server accepted the connection (tls-fault.ts). */

@@ -25,9 +25,15 @@ export function routesOf(name: string, chain: DiscoveryChain | undefined): Partn
 
 function* flatten(chain: DiscoveryChain): Generator<PartnerRoute> {
   const routing = compileRouting(chain, [])
+  const isLocal = ({ resolver }: SplitPlan) => {
+    const target = chain.targets[resolver.targets[0] ?? '']
+    return target !== undefined && isOwnTarget(target, chain)
+  }
   for (const [index, route] of routing.routes.entries()) {
     const match = chain.nodes[chain.startNode]!.routes?.[index]!.definition.match?.http ?? {}
     for (const split of route.next.kind === 'split' ? route.next.splits : [undefined]) {
+      // The requests of a split that leaves the cluster go to its heirs here, which have routes of their own.
+      if (split && !isLocal(split) && split.heirs?.some(isLocal)) continue
       const editsRequests = Boolean(route.rewrite ?? route.requestHeaders ?? split?.requestHeaders)
       for (const [rank, id] of (split?.resolver ?? (route.next as ResolverPlan)).targets.entries()) {
         const found = chain.targets[id]

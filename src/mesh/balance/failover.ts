@@ -17,19 +17,20 @@ export const firstTarget: FailoverState = { current: 0, usableSinceMs: [] }
 
 /**
  * Returns the new state for the current health, or the same object if nothing changed. If no target is usable, the current one stays
- * selected, so that its errors explain the failure.
+ * selected, so that its errors explain the failure. A better target for which `isProven` holds is used again at once.
  */
 export function followHealth(
   state: FailoverState,
   usable: readonly boolean[],
   nowMs: number,
   failBackMs: number = failoverLimits.failBackMs,
+  isProven?: (index: number) => boolean,
 ): FailoverState {
   const { current } = state
   if (current === 0 && usable[0] === true) return state
   const usableSinceMs: (number | undefined)[] = []
   for (let i = 0; i < current; i++) usableSinceMs.push(usable[i] === true ? (state.usableSinceMs[i] ?? nowMs) : undefined)
-  const back = usableSinceMs.findIndex(since => since !== undefined && nowMs - since >= failBackMs)
+  const back = usableSinceMs.findIndex((since, i) => since !== undefined && (nowMs - since >= failBackMs || isProven?.(i)))
   if (back >= 0) return moved(back, usableSinceMs)
   if (current < usable.length && usable[current] === true)
     return isSame(usableSinceMs, state.usableSinceMs) ? state : { current, usableSinceMs }

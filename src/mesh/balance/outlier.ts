@@ -7,7 +7,7 @@
  *   connecting timed out repeatedly; then only probes are sent.
  * - `app-unreached`: the endpoint's sidecar reports that it cannot reach its application. The endpoint is skipped as well. Neither a connection nor
  *   a probe shows whether the application is back, so requests are sent there again after the time; if it still fails, they fail over.
- * - `responses`: too many consecutive 5xx responses. Limited by a maximum share of the endpoints (but always at least one, and never the last). Ignored
+ * - `responses`: too many consecutive 5xx responses, or requests that it never answered (silence.ts). Limited by a maximum share of the endpoints (but always at least one, and never the last). Ignored
  *   when fewer than the panic threshold would remain, because those would be overloaded.
  *
  * Health checks are separate: unhealthy endpoints are not in any picker.
@@ -31,6 +31,13 @@ export const ejectionLimits = {
 } as const
 
 export type EjectionCause = 'unreachable' | 'app-unreached' | 'responses'
+
+export interface Ejection {
+  address: string
+  cause: EjectionCause
+  /** Time until a request or a probe tries the address again. */
+  nextTrialMs: number
+}
 
 interface Unreachable {
   untilMs: number
@@ -84,11 +91,33 @@ export class Outlier {
 
   /** Number of addresses ejected now. */
   get ejected(): number {
+    return this.ejections.length
+  }
+
+  /** The addresses that are ejected now, each with one cause. */
+  get ejections(): Ejection[] {
     this.#expire()
     const now = this.#sources.now()
-    const ejected = new Set([...this.#unreachable.keys(), ...this.#out])
-    for (const [address, { untilMs }] of this.#unreached) if (untilMs > now) ejected.add(address)
-    return ejected.size
+    const found = new Map<string, Ejection>()
+    const add = (address: string, cause: EjectionCause, atMs: number) =>
+      found.set(address, { address, cause, nextTrialMs: Math.max(0, atMs - now) })
+    for (const address of this.#out) add(address, 'responses', this.#suspects.get(address)!.untilMs)
+    for (const [address, { untilMs }] of this.#unreached) if (untilMs > now) add(address, 'app-unreached', untilMs)
+    for (const [address, { probeAtMs }] of this.#unreachable) add(address, 'unreachable', probeAtMs)
+    return [...found.values()]
+  }
+
+  /** False only if no address is ejected or silent. */
+  get hasFaults(): boolean {
+    return this.#unreachable.size > 0 || this.#out.size > 0 || this.#unreached.size > 0 || this.#silent.size > 0
+  }
+
+  /** True if the endpoint is ejected, for whichever cause. */
+  avoids(endpoint: Endpoint): boolean {
+    if (!this.hasFaults) return false
+    this.#expire()
+    const address = addressOf(endpoint)
+    return this.#unreachable.has(address) || this.#out.has(address) || this.#hasNoApp(address, this.#sources.now())
   }
 
   /** Applies a new plan and forgets addresses that are not in it. */
@@ -230,8 +259,7 @@ export class Outlier {
   /** Picks an endpoint that is not in `tried`. Undefined if none is left, or if connecting to the remaining ones only times out. `probeMs`: connect timeout. */
   pick(picker: Picker, tried: ReadonlySet<string>, probeMs: number, hash?: number): Endpoint | undefined {
     const untried: Skip | undefined = tried.size === 0 ? undefined : endpoint => tried.has(addressOf(endpoint))
-    const allWell = this.#unreachable.size === 0 && this.#out.size === 0 && this.#unreached.size === 0 && this.#silent.size === 0
-    if (allWell) return picker.pick(untried, hash)
+    if (!this.hasFaults) return picker.pick(untried, hash)
     this.#expire()
     const out = this.#panics(picker.size) ? noAddresses : this.#out
     const now = this.#sources.now()

@@ -8,7 +8,6 @@ import { addressOf } from '../snapshot/snapshot.ts'
 import type { Circuit } from './circuit.ts'
 import { defaultRetryLimits, type OutlierLimits, type RetryLimits } from '../routing/balance-settings.ts'
 import type { Load } from './load.ts'
-import type { Outlier } from './outlier.ts'
 import type { Picker } from './picker.ts'
 import type { Affinity } from './request-hash.ts'
 import type { RetryBudget } from './retry-budget.ts'
@@ -50,6 +49,10 @@ export interface AttemptConnection {
   readonly state: 'READY' | 'BUSY' | 'DRAINING' | 'CLOSED'
   readonly link: { readonly isStalled: boolean } | undefined
   readonly isMultiplexed: boolean
+  /** True if the server is an isthmus proxy. */
+  readonly own: boolean
+  /** True if the reset of a request means that the server has refused it, for a limit or a revocation, and not that anything is broken. */
+  readonly resetsToRefuse: boolean
   readonly isFenceable: boolean
   readonly openedAtMs: number
   readonly silentForMs: number
@@ -63,9 +66,12 @@ export interface AttemptConnection {
 export interface UpstreamShare {
   readonly circuit: Circuit
   readonly budget: RetryBudget
-  readonly outlier: Outlier
+  /** Set if the proxy chooses among the instances behind a peer's gateways. */
+  readonly instances?: { readonly picker: Picker } | undefined
   readonly retries: Readonly<Record<'ok' | 'failed' | 'over-budget', { count: number }>>
   readonly plan: { readonly picker: Picker; readonly retry: RetryLimits }
+  /** The endpoint has completed a request without a server error. */
+  answered(endpoint: Endpoint): void
   /** The sidecar at this endpoint could not reach its app. */
   unreached(endpoint: Endpoint, isFirstReport: boolean): void
   /** The endpoint responded with a server error, or aborted the request. */
@@ -102,10 +108,13 @@ export class RequestAttempts implements Affinity {
   private upstream: UpstreamShare | undefined
   /** Endpoint of the attempt; undefined while it has no connection. */
   endpoint: Endpoint | undefined
-  private connection: AttemptConnection | undefined
-  private load: Load | undefined
+  connection: AttemptConnection | undefined
   /** The attempt has a connection and has not ended. */
-  private isConnected = false
+  isConnected = false
+  /** The client has sent the whole request, so a response is due. */
+  isComplete = false
+  private load: Load | undefined
+  private instanceLoad: Load | undefined
   private isUnrepeatable = false
   private begunMs = 0
   /** Deadline of the request; 0 means none. */
@@ -124,7 +133,7 @@ export class RequestAttempts implements Affinity {
     this.route = route
     this.retries = this.failovers = this.endsMs = 0
     this.timeoutMs = this.idleTimeoutMs = undefined
-    this.isFailover = this.waitsLong = this.isExtended = false
+    this.isFailover = this.waitsLong = this.isExtended = this.isComplete = false
     this.attemptId += 1
   }
 
@@ -146,16 +155,18 @@ export class RequestAttempts implements Affinity {
     this.connection = connection
     this.isConnected = true
     this.isFailover = false
-    const loads = this.upstream?.plan.picker.loads
-    if (loads === undefined) return
-    this.load = loads.of(endpoint)
+    this.load = this.upstream?.plan.picker.loads?.of(endpoint)
+    this.instanceLoad = endpoint.keyed && this.upstream?.instances?.picker.loads?.of(endpoint.keyed.instance)
+    if (this.load === undefined && this.instanceLoad === undefined) return
     this.load?.begin()
+    this.instanceLoad?.begin()
     this.begunMs = performance.now()
   }
 
-  /** The address that the last attempt went to: the next one prefers another. */
+  /** The addresses of the endpoint and the instance that the last attempt went to. The next attempt prefers others. */
   get tried(): ReadonlySet<string> {
-    return this.endpoint === undefined ? noneTried : new Set([addressOf(this.endpoint)])
+    const { endpoint } = this
+    return endpoint === undefined ? noneTried : new Set([addressOf(endpoint), addressOf(endpoint.keyed?.instance ?? endpoint)])
   }
 
   /** True if the attempt's connection has stalled, and a new attempt could reach another endpoint. */
@@ -218,6 +229,7 @@ export class RequestAttempts implements Affinity {
   /** Starts the request timeout; call it once the whole request was sent. Returns the deadline of this attempt, or 0 for none. */
   startTimeout(defaultMs: number, nowMs: number): number {
     const { timeoutMs = defaultMs } = this
+    this.isComplete = true
     this.endsMs = timeoutMs === 0 ? 0 : nowMs + timeoutMs
     return this.attemptEndsMs(nowMs)
   }
@@ -285,7 +297,7 @@ export class RequestAttempts implements Affinity {
     const failed = source === 'upstream' || (source === 'app' && ((status >= 500 && status < 600) || isServerError(grpcStatus)))
     const endpoint = this.endpoint
     if (this.isConnected && source === 'app' && !failed) {
-      upstream.outlier.answered(endpoint!)
+      upstream.answered(endpoint!)
       if (this.connection !== undefined) this.connection.failures = 0
     }
     this.settle(upstream, failed, failed)
@@ -349,10 +361,11 @@ export class RequestAttempts implements Affinity {
   }
 
   private settle(upstream: UpstreamShare, failed: boolean, erred: boolean): void {
-    if (this.load !== undefined) {
+    if (this.load !== undefined || this.instanceLoad !== undefined) {
       const now = performance.now()
-      this.load.end(now - this.begunMs, failed, now)
-      this.load = undefined
+      this.load?.end(now - this.begunMs, failed, now)
+      this.instanceLoad?.end(now - this.begunMs, failed, now)
+      this.load = this.instanceLoad = undefined
     }
     if (erred && this.isConnected) upstream.erred(this.endpoint!, this.connection)
     if (this.isUnrepeatable) this.connection!.unrepeatable -= 1

@@ -84,7 +84,7 @@ function textOf({ field, name, escaped }: Rule, request: Hashable, source: strin
     case 'query_parameter':
       return parameterOf(request.target, name) ?? (escaped === name ? undefined : parameterOf(request.target, escaped))
     case 'source_ip':
-      return source === '' ? undefined : source
+      return source === '' ? undefined : name + source
   }
 }
 

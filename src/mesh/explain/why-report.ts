@@ -44,6 +44,8 @@ export const WhyEndpoint = z.object({
   healthy: z.boolean().default(false),
   /** The checks that caused the status. */
   health: z.string().default(''),
+  /** Set behind a mesh gateway: the key by which a peer's callers name this instance. */
+  key: z.string().optional(),
 })
 export type WhyEndpoint = z.infer<typeof WhyEndpoint>
 

@@ -7,7 +7,7 @@ import type { CompiledChain } from '../routing/discovery-chain-compiler.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
 import { failoverLimits, firstTarget, followHealth } from '../balance/failover.ts'
 import { forwarded } from '../routing/forwarded.ts'
-import type { ChainPlan, UpstreamPlan } from '../plan/plan.ts'
+import { isDenial, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
@@ -60,7 +60,17 @@ export function explainRoute(
   if (plan.routing.table !== undefined) steps.push(routeStep(taken, plan.routing.routes.length, from))
   const splits = taken.next.kind === 'split' ? taken.next.splits : [undefined]
   const targets: ReachedTarget[] = []
+  const choose = (split: SplitPlan) => chooseTarget(split.resolver, plan, upstreams, request)
+  const serves = ({ order, current }: Chosen) => order[current]?.usable === true
   for (const [i, split] of splits.entries()) {
+    const heirs = split?.heirs && !serves(choose(split)) && !isDenial(choose(split).plan) ? split.heirs.map(choose) : []
+    const serving = heirs.filter(each => serves(each) && !isDenial(each.plan)).map(each => each.name)
+    if (split !== undefined && taken.next.kind === 'split' && serving.length > 0) {
+      const step = splitStep(split, share(taken.next, i), undefined, from)
+      const text = `${step.text}, but ${choose(split).name} is unavailable, so they go to ${serving.join(', ')}`
+      steps.push({ ...step, state: 'warning', code: 'failed-over', text })
+      continue
+    }
     const resolver = split?.resolver ?? (taken.next as ResolverPlan)
     const made = chooseTarget(resolver, plan, upstreams, forwarded(request, taken, split))
     // Two splits may end at the same service but change requests differently.

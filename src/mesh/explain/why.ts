@@ -32,6 +32,7 @@ import { clientOnlyService } from '../catalog/client-only.ts'
 import { hostOf } from '../plan/mesh-names.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import { guestCertificateStep, guestCredentialStep, guestGatewayStep } from './why-guest.ts'
+import { instanceKeyOf } from '../snapshot/instance-keys.ts'
 import { withSharedFailovers } from '../plan/shared-failovers.ts'
 import { passthroughTargets } from '../routing/exported.ts'
 
@@ -447,7 +448,8 @@ class Explanation {
     if (found.upstream === undefined) {
       const reached = this.#passedThrough(found.service)[0]!
       const name = found.failover ?? reached.name
-      const endpoints = endpointViews(found.endpoints, each => this.#scene.health(name, '', each))
+      const views = endpointViews(found.endpoints, each => this.#scene.health(name, '', each))
+      const endpoints = views.length < 2 ? views : views.map(each => Object.assign(each, { key: instanceKeyOf(each) }))
       const healthy = endpoints.filter(each => each.healthy).length
       const text = `${proxyId} passes ${sni} through to ${endpoints.length} endpoint${endpoints.length === 1 ? '' : 's'}, ${healthy} healthy${found.failover ? `, failing over to ${found.failover}` : ''}`
       if (healthy > 0) this.#add({ step: 'gateway', state: 'ok', text, endpoints })

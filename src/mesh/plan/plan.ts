@@ -17,6 +17,7 @@ import {
   type OutlierLimits,
   type RetryLimits,
 } from '../routing/balance-settings.ts'
+import type { KeyedPlan } from '../balance/peer-instances.ts'
 import type { Picker } from '../balance/picker.ts'
 import { isHashing, pickerOf } from '../balance/policy.ts'
 import { RequestHash } from '../balance/request-hash.ts'
@@ -36,6 +37,7 @@ import {
   names,
   type ChainResource,
   type Endpoint,
+  type Endpoints,
   type GuestResource,
   type JwtProviderResource,
   type LinkedService,
@@ -83,6 +85,8 @@ export interface UpstreamPlan extends EndpointsPlan {
   rootPems: readonly string[]
   /** Number of healthy instances behind endpoints that are gateways, if known. */
   instances?: number | undefined
+  /** Set if the proxy chooses among these instances itself. */
+  keyed?: KeyedPlan | undefined
   /** If the endpoints are this cluster's gateways: the addresses of the peer's gateways behind them. */
   behind?: readonly string[] | undefined
   isReverse?: boolean | undefined
@@ -110,6 +114,11 @@ export interface UpstreamProblem {
 /** True if an operator, here or in the peer, has decided that the caller may not call. Such calls get status 403. */
 export function isRefusal(problem: UpstreamProblem | undefined): problem is UpstreamProblem & { code: 'not-imported' | 'share-ended' } {
   return problem !== undefined && (problem.code === 'not-imported' || problem.code === 'share-ended')
+}
+
+/** Like `isRefusal`, but also true if the peer has reported that the caller's share has ended, and would deny its calls. */
+export function isDenial(upstream: UpstreamPlan | undefined): boolean {
+  return upstream !== undefined && (isRefusal(upstream.problem) || upstream.resource.shareEnd !== undefined)
 }
 
 export interface ChainPlan {
@@ -569,6 +578,8 @@ function compileUpstream(
   if (hasSameEndpoints && isVerified) return { ...before, rootPems: owner.pems, version }
   const endpoints = source?.endpoints ?? []
   const balance = value.balance ?? defaultBalance
+  const keyed = source?.keyed && keyedPlanOf(source.keyed, value)
+  const { policy, hashPolicies } = keyed?.balance ?? balance
   const keepsPicker = hasSameEndpoints && isSameJson(before.resource.balance, value.balance)
   return {
     name,
@@ -579,13 +590,14 @@ function compileUpstream(
     // Give an upstream that no import allows no CA roots, so that its open connections are closed instead of drained.
     rootPems: problem?.code === 'not-imported' ? [] : (owner?.pems ?? []),
     endpoints,
-    instances: source?.instances,
+    instances: keyed ? Object.keys(keyed.weights).length : source?.instances,
+    keyed,
     behind: source?.behind,
     isReverse: source?.isReverse,
     restarts: source?.restarts,
     picker: keepsPicker ? before.picker : pickerOf(endpoints, balance, before?.picker),
     problem,
-    hash: isHashing(balance.policy) && balance.hashPolicies.length > 0 ? new RequestHash(balance.hashPolicies) : undefined,
+    hash: isHashing(policy) && hashPolicies.length > 0 ? new RequestHash(hashPolicies) : undefined,
     limits: value.limits ?? defaultCircuitLimits,
     // Gateways should not be ejected for errors of the apps behind them, so outlier detection is off for gateways unless configured.
     outlier: value.passiveHealthCheck ?? { ...defaultOutlierLimits, enabled: !isBehindGateways(value) },
@@ -593,6 +605,16 @@ function compileUpstream(
     version,
     endpointsVersion,
   }
+}
+
+/** The caller's own policy replaces the exporter's. A peer's instances have no locality, and only the caller can ask for a slow start. */
+function keyedPlanOf(
+  { weights, balance: exported, caller = '' }: NonNullable<Endpoints['keyed']>,
+  { balance: own, hasOwnPolicy }: UpstreamResource,
+): KeyedPlan {
+  const chosen = (hasOwnPolicy ? own : exported) ?? defaultBalance
+  const hashPolicies = chosen.hashPolicies.map(each => (each.field === 'source_ip' ? Object.assign({}, each, { name: caller }) : each))
+  return { weights, balance: { ...chosen, hashPolicies, slowStartMs: own?.slowStartMs ?? 0, near: undefined } }
 }
 
 /** Why this upstream must not be dialled; undefined if it may be. Its identities and SNI must belong to the cluster that owns it. */

@@ -58,6 +58,8 @@ const rows = {
   'upstream-slow': { section: 'traffic', isSymptom: true },
   'upstream-refusing': { section: 'traffic' },
   'calls-denied': { section: 'traffic' },
+  'target-left': { section: 'traffic', affects: 'pair' },
+  'instance-ejected': { section: 'traffic', affects: 'pair' },
   'upstream-failover': { section: 'traffic' },
   'certificate-expiring': { section: 'certificates' },
   'certificate-source': { section: 'certificates' },

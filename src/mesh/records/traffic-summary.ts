@@ -27,6 +27,21 @@ export type Rates = z.infer<typeof Rates>
 /** Set if the other end is in another partition of this cluster. */
 const partition = z.string().optional()
 
+/** A target that callers have left, or an instance of it that they have ejected. */
+export const AvoidedTraffic = z.object({
+  /** The target as `isthmus why` names it. */
+  target: z.string(),
+  /** The target's peer; empty for this cluster. */
+  peer: z.string(),
+  /** The address of the instance, or its key at a peer. It is absent if the whole target is left, and empty if the token may not read it. */
+  endpoint: z.string().optional(),
+  /** One of `avoidanceCauses`; later releases may add more. */
+  cause: z.string(),
+  /** Absent if the target returns as soon as it is healthy and can be reached. */
+  nextTrialSeconds: z.number().optional(),
+})
+export type AvoidedTraffic = z.infer<typeof AvoidedTraffic>
+
 /** Calls of a service to another one, measured at the caller. `peer` is empty for this cluster. */
 export const UpstreamTraffic = z.object({
   service: z.string(),
@@ -37,6 +52,10 @@ export const UpstreamTraffic = z.object({
   denied: z.number().optional(),
   /** The failover targets currently in use; absent if there are none. */
   failovers: z.array(z.string()).optional(),
+  /** The calls that a route, split, redirect or failover has sent to services of peers; absent if there are none. */
+  servedBy: z.array(z.object({ service: z.string(), peer: z.string(), ...Rates.shape })).optional(),
+  /** The left targets and ejected instances; absent if there are none. */
+  avoided: z.array(AvoidedTraffic).optional(),
 })
 export type UpstreamTraffic = z.infer<typeof UpstreamTraffic>
 

@@ -19,7 +19,7 @@ export const ringLimits = {
 /** A part of the request to hash. If a `terminal` policy finds a value, later policies are ignored. */
 export const HashPolicy = z.object({
   field: z.enum(['header', 'cookie', 'query_parameter', 'source_ip']),
-  /** The name of the header, cookie or parameter. */
+  /** The name of the header, cookie or parameter. For `source_ip`, a text that is hashed with the address. */
   name: z.string().default(''),
   terminal: z.boolean().default(false),
   /** Set this cookie if the request has none. With `ttlMs` 0 it is a session cookie. */
@@ -58,6 +58,8 @@ export const OutlierLimits = z.object({
   maxFailures: z.number().int().default(5),
   enforcingPercent: z.number().int().default(100),
   maxEjectionPercent: z.number().int().default(10),
+  /** The configured limit for the instances of a peer. `maxEjectionPercent` then applies to its gateways. */
+  maxInstancePercent: z.number().int().optional(),
   baseEjectionMs: z.number().default(30_000),
   /** Panic threshold: if less than this percentage of the endpoints would remain, ejections by responses are ignored. */
   panicPercent: z.number().int().default(50),

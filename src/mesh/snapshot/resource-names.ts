@@ -31,6 +31,8 @@ export const names = {
   called: (name: string) => `?called=${name.toLowerCase()}`,
   /** The name of a chain's target. */
   target: (service: string, id: string) => `${service}/${id}`,
+  /** Returns the name that the app dials, for the name of an upstream or of a chain's target. */
+  dialledOf: (upstream: string) => upstream.split('/', 1)[0]!,
   /** Resource name of the local cluster's CA roots. No peer can have this name. */
   localRoots: '@local',
 } as const

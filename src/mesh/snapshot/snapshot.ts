@@ -16,6 +16,7 @@ import { IntentionSource, JwtRequirement } from '../config/intention-entry.ts'
 import { DiscoveryChain } from '../routing/discovery-chain.ts'
 import { peerWays } from '../peering/peer-way.ts'
 import { podModes } from '../catalog/kubernetes.ts'
+import { InstanceWeights } from '../catalog/keyed-instances.ts'
 import { Locality } from '../catalog/node.ts'
 import { Tracing } from '../config/tracing-settings.ts'
 import { RequestNormalization } from '../config/entry-members.ts'
@@ -285,6 +286,8 @@ export const UpstreamResource = z.object({
   limits: CircuitLimits.optional(),
   passiveHealthCheck: OutlierLimits.optional(),
   retry: RetryLimits.optional(),
+  /** True if the policy in `balance` was configured for a service of a peer. It then replaces the exporter's policy. */
+  hasOwnPolicy: z.boolean().optional(),
 })
 export type UpstreamResource = z.infer<typeof UpstreamResource>
 
@@ -345,7 +348,10 @@ export const Endpoint = z.object({
   /** Absent if unknown. */
   locality: Locality.optional(),
 })
-export type Endpoint = z.infer<typeof Endpoint>
+export type Endpoint = z.infer<typeof Endpoint> & {
+  /** Set by a proxy on a copy of a gateway's endpoint that leads to one instance behind it (balance/peer-instances.ts). No snapshot has it. */
+  readonly keyed?: { readonly gateway: Endpoint; readonly instance: Endpoint }
+}
 
 /**
  * The only fields of a snapshot that a client agent updates while no server responds. It derives them from the services and checks of its
@@ -366,6 +372,11 @@ export const Endpoints = z.object({
   endpoints: z.array(Endpoint),
   /** If the endpoints are gateways: the known number of healthy instances behind them. */
   instances: z.number().int().optional(),
+  /**
+   * Set if the caller may choose among the instances behind the gateways (catalog/keyed-instances.ts). `balance` is the exporter's.
+   * `caller` differs between proxies. A hash of the source address includes it, because every app calls its sidecar from 127.0.0.1.
+   */
+  keyed: z.object({ weights: InstanceWeights, balance: Balance.optional(), caller: z.string().optional() }).optional(),
   /** If the endpoints are this cluster's gateways: the addresses of the peer's gateways, to which they forward connections. */
   behind: z.array(z.string()).optional(),
   /** True if this cluster's gateways reach the peer over reverse sessions. */

@@ -7,7 +7,7 @@ import type { Plan } from '../../mesh/plan/plan.ts'
 import { maxSightings, type PeerCall } from '../../wire/observed.ts'
 import type { CallerCounts, Counts } from '../../wire/traffic-report.ts'
 import type { TrafficSample } from './traffic-sample.ts'
-import { namesOf } from './traffic-targets.ts'
+import { shortened } from './traffic-targets.ts'
 
 const repeatMs = 30_000
 
@@ -39,10 +39,10 @@ function* succeeded(before: TrafficSample, after: TrafficSample, own: string): G
     const { service, caller, peer } = usage.labels
     if (peer && wasServed(before.callers.get(usage), counts)) yield { service, peer, remote: caller, isInbound: true }
   }
-  for (const upstream of after.counts.keys()) {
-    const { service: remote, peer } = namesOf(upstream)
-    const total = ({ counts, answered }: TrafficSample) => goodRequests(counts.get(upstream)) + (answered.get(upstream) ?? 0)
-    if (peer && total(after) > total(before)) yield { service: own, peer, remote, isInbound: false }
+  for (const served of after.served.keys()) {
+    const { service, peer } = served.target
+    const total = (sample: TrafficSample) => goodRequests(sample.served.get(served)) + (sample.served.get(served)?.answered ?? 0)
+    if (total(after) > total(before)) yield { service: own, peer: shortened(peer), remote: shortened(service), isInbound: false }
   }
 }
 

@@ -115,6 +115,7 @@ export class TrafficReporter {
       certificateMs: identity ? identity.validBeforeMs - Date.now() : null,
       boundsMs: isEmpty(counted.inbound) && counted.upstreams.length === 0 ? [] : [...durationBoundsMs],
       ...counted,
+      countsServed: true,
       ...(gauges.isBinding() && { isBinding: true }),
       ...this.#history.report(),
       ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers, unreachedMs: gauges.unreachedMs() }),

@@ -1,8 +1,9 @@
 /** Takes samples of a proxy's counters, and computes what was counted between two samples. This adds no cost to requests. */
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { reportLimits, type CallCounts, type Counts, type FailureCause, type TrafficReport } from '../../wire/traffic-report.ts'
-import type { ProxyMetrics } from '../telemetry/metrics.ts'
+import type { Avoided, ProxyMetrics } from '../telemetry/metrics.ts'
 import { callersBetween, sampleCallers, type CallerSample } from './traffic-callers.ts'
+import { avoidedBy, sampleServed, servedBetween, type ServedSample } from './traffic-served.ts'
 import { deniedBetween, missingTarget, namesOf, remoteTarget, shortened, targetsInUse } from './traffic-targets.ts'
 
 export interface TrafficSample {
@@ -15,7 +16,8 @@ export interface TrafficSample {
   /** Failures by the same names as `counts`, then by door (listener direction) and reason. */
   failures: Map<string, Map<string, FailureCause>>
   unanswered: Map<string, number>
-  answered: Map<string, number>
+  served: ServedSample
+  avoided: readonly Avoided[]
   transfers: Map<string, number>
   abandoned: Map<string, number>
   refusedHost: TrafficReport['refusedHost']
@@ -59,6 +61,9 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
     row(upstream)
     unanswered.set(upstream, count)
   }
+  const served = sampleServed(metrics)
+  // The connections of a discovery chain are otherwise counted only under the names of its targets.
+  for (const { upstream } of served.keys()) row(upstream)
   const denials = new Map(metrics.counted('isthmus_proxy_denials_total'))
   const remoteDenials = new Map([...metrics.remoteDenials].map(([upstream, byTarget]) => [upstream, new Map(byTarget)]))
   const failovers = new Map([...metrics.gauges.failover].map(([resolver, read]) => [resolver, read()]))
@@ -70,7 +75,8 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
     denials,
     failures,
     unanswered,
-    answered: new Map(metrics.answered),
+    served,
+    avoided: metrics.avoided(),
     abandoned: new Map(metrics.abandoned),
     transfers: new Map(metrics.transfers),
     refusedHost: metrics.hostRefusals.recent,
@@ -106,6 +112,7 @@ export function countedBetween(
   const chainOf = new Map(
     [...(plan?.chains ?? [])].flatMap(([name, { resource }]) => Object.values(resource.targets).map(to => [to, name])),
   )
+  const served = servedBetween(before.served, after.served, difference)
   const upstreams = [...after.counts.keys()]
     .filter(name => name !== inbound)
     .map(name => ({
@@ -113,8 +120,10 @@ export function countedBetween(
       ...since(name),
       ...targetsInUse(name, plan, after.failovers),
       ...deniedBetween(before.remoteDenials.get(name), after.remoteDenials.get(name)),
+      ...(served.has(name) && { servedBy: served.get(name) }),
+      ...avoidedBy(chainOf.get(name) ?? name, after.avoided),
     }))
-    .filter(each => !isEmpty(each))
+    .filter(each => !isEmpty(each) || each.servedBy)
     .sort((a, b) => failed(b) - failed(a) || b.requests - a.requests)
   const callers = [...after.denials]
     .map(([labels, count]) => {

@@ -37,7 +37,7 @@ export class UpstreamWarnings {
 }
 
 function* faultsOf(counts: UpstreamCounts): Generator<[kind: string, text: string]> {
-  const { requests, errors, connections, cause, unanswered = 0, target, deniedBy = [], failovers = [] } = counts
+  const { requests, errors, connections, cause, unanswered = 0, target, deniedBy = [], failovers = [], avoided = [] } = counts
   const name = shown(counts)
   const at = (other: Target | undefined) => (other && shown(other) !== name ? ` at ${shown(other)}` : '')
   const [failed, all] = requests > 0 ? [errors, requests] : [cause?.count ?? 0, connections + (cause?.count ?? 0)]
@@ -53,6 +53,7 @@ function* faultsOf(counts: UpstreamCounts): Generator<[kind: string, text: strin
       'unanswered',
       `connections to ${name} are closed without a response${at(target)}: no intention allows them, a quota is exceeded, or the app is down`,
     ]
-  for (const to of failovers)
+  // The router logs a target that it leaves, with the cause.
+  for (const to of avoided.some(each => each.endpoint === undefined) ? [] : failovers)
     yield [`failover ${to}`, `calls to ${name} have failed over to ${to}: the preferred target is not healthy, or cannot be reached`]
 }

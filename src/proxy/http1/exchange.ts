@@ -24,6 +24,7 @@ import { refusalOf } from './refusals.ts'
 import { ReplayBuffer } from './replay-buffer.ts'
 import { ResponseRelay, type ResponseReceiver } from './response-relay.ts'
 import { isAppUnreached, unreachedFields, unreachedHeader } from './app-unreached.ts'
+import { limitFields } from './limit-mark.ts'
 import { sliceForWrite, localReply, resetText, writeHead } from './writer.ts'
 
 /** The client connection that an exchange belongs to. */
@@ -411,7 +412,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   private connectFailed(status: number, body: string, reason: string): void {
     const told = this.opened!.reportUnreached === true && isAppUnreached(status, reason)
     if (told && this.mayHaveRun) this.breakOff()
-    else this.fail(status, body, 'upstream', reason, told ? unreachedFields : undefined)
+    else this.fail(status, body, 'upstream', reason, told ? unreachedFields : reason === 'overflow' ? limitFields : undefined)
   }
 
   /**
@@ -448,8 +449,11 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     const wasRefused = this.upstream?.stream.wasRefused === true && !this.relay.hasData
     if (wasRefused && this.opened!.attempts.retryAfter('draining', true, this.replay.isWhole)) return this.retry(false)
     // Retry even if the stream was new and not reused, because a gateway on the path may just have failed.
-    if (!this.relay.hasData && this.mayRetry('broken')) this.retry()
-    else this.fail(503, this.opened?.unansweredBody ?? resetText('connection termination'), 'upstream', 'upstream-reset')
+    if (!this.relay.hasData && this.mayRetry('broken')) return this.retry()
+    const { unansweredBody = resetText('connection termination'), reportUnreached, attempts } = this.opened!
+    // A gateway tells the calling sidecar that the next proxy has refused the request.
+    const isRefusal = reportUnreached === true && attempts.connection?.resetsToRefuse === true
+    this.fail(503, unansweredBody, 'upstream', 'upstream-reset', isRefusal ? limitFields : undefined)
   }
 
   private mayRetry(end: AttemptEnd): boolean {

@@ -15,6 +15,7 @@ import {
 } from '../http1/request-handler.ts'
 import { isAppUnreached, unreachedFields } from '../http1/app-unreached.ts'
 import { InterimRate } from '../http1/interim-rate.ts'
+import { limitFields } from '../http1/limit-mark.ts'
 import { resetText } from '../http1/writer.ts'
 import { Attempt, type AttemptOwner } from './attempt.ts'
 import type { Carrier } from './carrier.ts'
@@ -166,7 +167,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
     if (this.isFinished) {
       if (nowMs - this.movedAt >= this.limits.bodyIdleTimeoutMs) this.client.reset(errorCode.cancel)
     } else if (this.attempt === undefined && nowMs - this.connectingAt >= this.limits.connectionWaitMs) {
-      this.fail(503, resetText('overflow'), 'upstream', 'overflow', errorCode.cancel)
+      this.fail(503, resetText('overflow'), 'upstream', 'overflow', errorCode.cancel, limitFields)
     } else if (this.isOverdue(nowMs) || this.isIdle(nowMs)) {
       this.attempt?.channel.suspect()
       if (this.requestEnded && !this.answered && this.request.attempts.hasTimeLeft(nowMs) && this.mayRetry('timeout'))
@@ -455,7 +456,8 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private connectFailed({ status = 503, reset, body = resetText(reset) }: ConnectFailure): void {
     const told = (this.handler.reportUnreached === true || this.request.reportUnreached === true) && isAppUnreached(status, reset)
     if (told && this.mayHaveRun) this.breakOff()
-    else this.fail(status, body, 'upstream', reset, errorCode.cancel, told ? unreachedFields : undefined)
+    else
+      this.fail(status, body, 'upstream', reset, errorCode.cancel, told ? unreachedFields : reset === 'overflow' ? limitFields : undefined)
   }
 
   /**

@@ -240,6 +240,7 @@ export function readResponse({ fields, sensitive }: Head): ResponseHead | undefi
 }
 
 export interface EditableResponse extends EditableHead {
+  readonly status: number
   readonly headers: readonly string[]
   get(name: string): string | undefined
 }
@@ -248,6 +249,7 @@ export interface EditableResponse extends EditableHead {
 export function outgoingResponse(head: ResponseHead, edit?: (head: EditableResponse) => void): string[] {
   const { fields } = head
   edit?.({
+    status: head.status,
     headers: fields,
     get: name => valueOf(fields, name),
     remove: name => removeField(fields, name),

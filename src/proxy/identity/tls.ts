@@ -84,13 +84,15 @@ export class ClientContexts {
 export const muxProtocol = 'isthmus-mux/1'
 /** ALPN protocol with the framing of `muxProtocol`, where each stream carries one TCP connection. */
 export const tcpMuxProtocol = 'isthmus-tcp-mux/1'
+/** ALPN protocol for one TCP connection without multiplexing. */
+export const plainTcpProtocol = 'isthmus-tcp/1'
 /** The ALPN protocols of sessions between isthmus proxies. */
 export const ownProtocols = [muxProtocol, tcpMuxProtocol, isthmusHttp2]
 /**
  * The ALPN protocols that a caller offers to a TCP service. An isthmus proxy that knows neither selects the first, which means no
  * multiplexing.
  */
-export const tcpProtocols = ['isthmus-tcp/1', tcpMuxProtocol]
+export const tcpProtocols = [plainTcpProtocol, tcpMuxProtocol]
 
 /**
  * Selects a protocol from a client's ALPN offer. Falls back to the client's first offer, because without a selection Node aborts the

@@ -10,6 +10,7 @@ import type { Carried } from '../../wire/jwt-verifier.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { RequestHead } from '../http1/head.ts'
 import type { Outcome, Refused, ConnectFailure } from '../http1/request-handler.ts'
+import { limitHeader } from '../http1/limit-mark.ts'
 import type { RequestFields } from '../http2/fields.ts'
 import type { Admitted, QuotaGate } from '../quotas/call-quotas.ts'
 import type { FailureLog } from '../telemetry/failure-log.ts'
@@ -108,6 +109,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
 
   editResponse(head: CookieHead): void {
     this.record.responded(head)
+    head.remove(limitHeader)
     const { rewritten, plaintextHost } = this
     const asked = rewritten?.asked ?? plaintextHost
     if (asked === undefined) return

@@ -5,6 +5,7 @@
  */
 import type { CookieHead } from '../../mesh/match/cookie-rewrite.ts'
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import { isUnavailable } from '../../mesh/balance/target-health.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
@@ -12,6 +13,7 @@ import { isRefusal, type UpstreamProblem } from '../../mesh/plan/plan.ts'
 import type { RouteFacts, HttpFacts } from '../../mesh/match/http-facts.ts'
 import { hostOfRoute, rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
+import { limitHeader } from '../http1/limit-mark.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
 import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { recordRequest, type RequestTallies } from '../telemetry/metrics.ts'
@@ -133,6 +135,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
   readonly record: RequestRecord
   /** A sidecar has reported that it cannot reach its app. */
   private wasAppUnreached = false
+  /** How the response has begun, if it has. A response that only reports a limit is good, because its target works. */
+  private response: 'good' | 'limited' | 'unavailable' | undefined
   private router: Router | undefined
   private routed: Routed | undefined
   /** The Host that the client sent. Set only if the route has replaced it. */
@@ -158,6 +162,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
   open(head: OutboundHead & RecordedHead, startedMs: number): Refused | undefined {
     this.record.begin(head, startedMs)
     this.wasAppUnreached = false
+    this.response = undefined
     const refused = this.route(head)
     this.record.trace()
     return refused
@@ -181,7 +186,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     this.head = head
     const limits = admission?.limits
     this.attempts.begin(limits?.retry ?? route.retry)
-    const upstream = router.target(routed.resolver)
+    const upstream = router.takeTrial?.(routed.resolver, this.record.begunMs) ?? router.target(routed.resolver)
     this.sent = this.client.guard?.capture(head)
     const withheld = this.pageRefusal(upstream) ?? refusalOf(upstream?.plan.problem) ?? this.guardRefusal(upstream)
     if (withheld !== undefined) {
@@ -233,6 +238,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
 
   editResponse(head: CookieHead & { readonly status: number }): void {
     this.record.responded(head)
+    this.reportResponse(head)
     const shareEnd = this.upstream?.plan.resource.shareEnd
     if (shareEnd !== undefined && head.status === 403) head.append('x-isthmus-share', shareEnd)
     const { route, split } = this.routed!
@@ -241,6 +247,41 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head, this.client.address)
     this.options.admission?.editResponse(head)
     if (this.attempts.setCookie !== '') head.append('set-cookie', this.attempts.setCookie)
+  }
+
+  /** Tells outlier detection and the router that a response has begun. */
+  private reportResponse(head: CookieHead & { readonly status: number }): void {
+    const { attempts, record, upstream } = this
+    if (upstream === undefined || attempts.endpoint === undefined) return
+    const { begunMs, respondedMs } = record
+    upstream.limits.responded(attempts.endpoint, respondedMs)
+    // A gRPC call that fails before its first message has its status in the head.
+    const grpcStatus = upstream.plan.resource.protocol === 'http' ? -1 : Number(head.get('grpc-status') ?? -1)
+    if (!isUnavailable(head.status, grpcStatus)) this.response = 'good'
+    else {
+      if (attempts.connection?.own !== true) head.remove(limitHeader)
+      this.response = head.get(limitHeader) === undefined ? 'unavailable' : 'limited'
+    }
+    const health = this.router!.healthOf?.(upstream)
+    if (this.response !== 'unavailable') health?.responded(begunMs, respondedMs)
+    else health?.failed(head.status === 504 ? 'unanswered' : 'errors', begunMs, respondedMs)
+  }
+
+  /** Tells outlier detection and the router how a request has ended that an endpoint has received. */
+  private reportEnd({ source, reason, grpcStatus, durationMs }: Outcome): void {
+    const { attempts, upstream, response } = this
+    if (upstream === undefined || !attempts.isConnected || source === 'internal' || response === 'unavailable') return
+    if (response === undefined && reason === 'upstream-reset' && attempts.connection?.resetsToRefuse) return
+    const { begunMs } = this.record
+    const nowMs = begunMs + durationMs
+    const health = this.router!.healthOf?.(upstream)
+    if (source === 'downstream') {
+      if (response !== undefined || reason !== 'client-abort' || !attempts.isComplete) return
+      upstream.limits.abandoned(attempts.endpoint!, attempts.connection, begunMs, nowMs)
+      health?.abandoned(begunMs, nowMs)
+    } else if (response === undefined) health?.failed(reason === 'timeout' ? 'unanswered' : 'errors', begunMs, nowMs)
+    else if (response === 'good' && (source === 'upstream' || isUnavailable(0, grpcStatus))) health?.broke(begunMs, nowMs)
+    else health?.completed(begunMs, nowMs)
   }
 
   finished(outcome: Outcome): void {
@@ -258,6 +299,8 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
+    this.reportEnd(outcome)
+    if (upstream?.served) recordRequest(upstream.served, outcome)
     this.tried = this.routed = this.head = this.sent = undefined
     this.attempts.end(outcome)
     recordRequest(this.options.requests, outcome)
@@ -297,11 +340,13 @@ export class OutboundRequest<S extends { stream: unknown }> {
     return made
   }
 
-  /** Fails over to the next target. Without one, the failure is returned. Safe for any method, because nothing was sent. */
+  /** Fails over to the next target, or to another split. Without one, the failure is returned. Safe for any method, because nothing was sent. */
   private nextTarget(failure: ConnectFailure): MaybePromise<S> {
     const tried = (this.tried ??= new Set())
     if (this.upstream !== undefined) tried.add(this.upstream)
-    const next = this.router!.failover(this.routed!.resolver, tried)
+    let next = this.router!.failover(this.routed!.resolver, tried)
+    const heir = next === undefined ? this.router!.heir?.(this.routed!, tried) : undefined
+    if (heir !== undefined) next = this.router!.target((this.routed = heir).resolver)
     if (next === undefined) return failure
     return this.switchTarget(next) ? this.acquireStream(false) : overflow
   }

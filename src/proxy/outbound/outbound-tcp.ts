@@ -34,7 +34,6 @@ export function serveOutboundTcp(
   record: RequestRecord,
   unreachable: (record: RequestRecord) => void,
   unanswered: () => void,
-  answered?: () => void,
   screen?: Screen,
 ): ServedConnection {
   socket.pause()
@@ -54,7 +53,8 @@ export function serveOutboundTcp(
     // A denial closes only its stream, so a session that is silent or closed must be reported as a network failure.
     const isLost = () => stream instanceof MuxStream && (stream.session.link.isSilent || stream.session.isClosed)
     countIfUnanswered(socket, stream, () => isLost() || unanswered())
-    if (answered) stream.once('data', answered)
+    const { served } = upstream
+    if (served) stream.once('data', () => (served.answered += 1))
     stream.once('close', () => {
       if (!stream.readableEnded && socket.readable && (socket.bytesWritten > 0 || isLost())) record.cause ??= upstreamReset
     })
@@ -162,6 +162,7 @@ async function dialFirstTarget(socket: ClientSocket, router: Router, record: Req
     const dialled = await upstream.connectTcp(affinity.hash)
     record.upstream = upstream.plan
     record.cause = undefined
+    if (upstream.served) upstream.served[dialled.ok ? 'connections' : 'failedConnections'].count += 1
     if (dialled.ok) return { dialled, upstream }
     record.cause = dialled.failure === overflow ? { reason: 'overflow', detail: '' } : upstream.unreachedCause
     upstream = undefined

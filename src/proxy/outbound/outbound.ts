@@ -427,7 +427,6 @@ export class Outbound {
       failures.report('warn', name, `a connection to ${name} failed: ${why}`, record)
     }
     const tally = metrics.unanswered(name)
-    const answered = () => void metrics.answered.set(name, (metrics.answered.get(name) ?? 0) + 1)
     const abandoned = () => void metrics.abandoned.set(name, (metrics.abandoned.get(name) ?? 0) + 1)
     const denial = () =>
       `${shown(names.parse(name))} closed the connection without a response: ${shareEndOf(router()) ?? 'its intentions deny this caller, a quota is used up, or its app is down'}`
@@ -447,7 +446,7 @@ export class Outbound {
         const record = recorded(socket).recordAtClose()
         const screen = isByName ? undefined : pages.screenFor(peer, record)
         const watched = watchAbandoned(socket, abandoned)
-        return serveOutboundTcp(watched, router(), record, unreachable, () => unanswered(socket), answered, screen)
+        return serveOutboundTcp(watched, router(), record, unreachable, () => unanswered(socket), screen)
       },
       http1(socket) {
         const record = recorded(socket).recordAtClose()

@@ -1,14 +1,7 @@
-/**
- * Chooses the upstream for each request: the single upstream of the name that the app called, or a target of that name's discovery chain. A
- * `ChainRouter` remembers which target each resolver uses. mesh/balance/failover.ts selects that target by the health and reachability of
- * its endpoints.
- */
-import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
-import { firstTarget, followHealth, type FailoverState } from '../../mesh/balance/failover.ts'
-import type { ChainPlan } from '../../mesh/plan/plan.ts'
-import { chooseSplit, plainRoute, route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
+/** Chooses the upstream for each request: the single upstream of the name that the app called, or a target of that name's discovery chain. */
+import type { TargetHealth } from '../../mesh/balance/target-health.ts'
+import { plainRoute, type SplitPlan, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
-import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 
 /** The route, split and resolver that apply to a request. */
@@ -27,6 +20,12 @@ export interface Router {
   target(resolver: ResolverPlan): Upstream | undefined
   /** The next reachable target, in order of preference, that was not tried yet. */
   failover(resolver: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined
+  /** Returns a left target whose trial is due, and records that the trial begins. The caller must send its request there. */
+  takeTrial?(resolver: ResolverPlan, nowMs: number): Upstream | undefined
+  /** Returns another split for a request that no target of its own split has accepted. */
+  heir?(routed: Routed, tried: ReadonlySet<Upstream>): Routed | undefined
+  /** Returns where to report how the calls to a target end. Undefined if they have nowhere else to go. */
+  healthOf?(upstream: Upstream): TargetHealth | undefined
 }
 
 const onlyResolver: ResolverPlan = { kind: 'resolver', entry: '', name: '', targets: [] }
@@ -60,117 +59,6 @@ export class SingleRoute implements Router {
   }
 }
 
-function maxRequestsOf(upstream: Upstream | undefined): number {
+export function maxRequestsOf(upstream: Upstream | undefined): number {
   return upstream?.plan.limits.maxConcurrentRequests ?? 0
-}
-
-interface Resolver {
-  plan: ResolverPlan
-  /** The upstreams of the resolver's targets, in order of preference. Undefined for a target without an upstream in the plan. */
-  targets: readonly (Upstream | undefined)[]
-  state: FailoverState
-}
-
-export class ChainRouter implements Router, Watched {
-  readonly #metrics: ProxyMetrics
-  /** Resolvers by name, so that the selected target survives a new plan. */
-  readonly #resolvers = new Map<string, Resolver>()
-  #plan: ChainPlan
-
-  constructor(plan: ChainPlan, upstreams: Pick<ReadonlyMap<string, Upstream>, 'get'>, metrics: ProxyMetrics) {
-    this.#plan = plan
-    this.#metrics = metrics
-    this.update(plan, upstreams)
-  }
-
-  get plan(): ChainPlan {
-    return this.#plan
-  }
-
-  get maxRequests(): number {
-    return Math.max(0, ...[...this.#resolvers.values()].flatMap(({ targets }) => targets.map(maxRequestsOf)))
-  }
-
-  /** `upstreams` is keyed by the name of the resource. */
-  update(plan: ChainPlan, upstreams: Pick<ReadonlyMap<string, Upstream>, 'get'>): void {
-    this.#plan = plan
-    const { gauges } = this.#metrics
-    const gone = new Set(this.#resolvers.keys())
-    for (const each of plan.routing.resolvers) {
-      gone.delete(each.name)
-      const before = this.#resolvers.get(each.name)
-      const same = before !== undefined && before.plan.targets.join() === each.targets.join()
-      const resolver: Resolver = {
-        plan: each,
-        targets: each.targets.map(id => upstreams.get(plan.resource.targets[id] ?? '')),
-        state: same ? before.state : firstTarget,
-      }
-      this.#resolvers.set(each.name, resolver)
-      if (resolver.targets.length > 1) gauges.failover.set(this.#label(each.name), () => this.#currentTarget(each.name))
-      this.#updateTarget(resolver)
-    }
-    for (const name of gone) this.#forget(name)
-  }
-
-  route(facts: RouteFacts): Routed | undefined {
-    const found = route(this.#plan.routing, facts)
-    if (found === undefined) return undefined
-    if (found.next.kind === 'resolver') return { route: found, split: undefined, resolver: found.next }
-    const split = chooseSplit(found.next, Math.random())
-    return { route: found, split, resolver: split.resolver }
-  }
-
-  target({ name }: ResolverPlan): Upstream | undefined {
-    const resolver = this.#resolvers.get(name)
-    if (resolver === undefined) return undefined
-    const [first] = resolver.targets
-    // Fast path: the preferred target is in use and can be reached.
-    if (resolver.state.current === 0 && (resolver.targets.length === 1 || (first !== undefined && first.reaches))) return first
-    this.#updateTarget(resolver)
-    return resolver.targets[resolver.state.current]
-  }
-
-  failover({ name }: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined {
-    const left = this.#resolvers.get(name)?.targets.filter(each => each !== undefined && !tried.has(each)) ?? []
-    return left.find(each => each!.reaches)
-  }
-
-  close(): void {
-    sharedTimers.delete(this)
-    for (const name of this.#resolvers.keys()) this.#forget(name)
-  }
-
-  /** Called periodically while a resolver does not use its preferred target, so that it returns to it even without requests. */
-  check(): void {
-    for (const resolver of this.#resolvers.values()) this.#updateTarget(resolver)
-    if ([...this.#resolvers.values()].every(({ state }) => state.current === 0)) sharedTimers.delete(this)
-  }
-
-  #updateTarget(resolver: Resolver): void {
-    if (resolver.targets.length < 2) return
-    const usable = resolver.targets.map(each => each !== undefined && each.reaches)
-    const before = resolver.state.current
-    resolver.state = followHealth(resolver.state, usable, performance.now())
-    const { current } = resolver.state
-    if (current > 0) sharedTimers.add(this)
-    if (current === before) return
-    this.#metrics.failovers(this.#plan.name, resolver.plan.targets[current]!, current > before ? 'over' : 'back').count += 1
-  }
-
-  /** The index of the current target, for the gauge. Health is checked first, because there may have been no request since it changed. */
-  #currentTarget(name: string): number {
-    const resolver = this.#resolvers.get(name)
-    if (resolver === undefined) return 0
-    this.#updateTarget(resolver)
-    return resolver.state.current
-  }
-
-  #forget(name: string): void {
-    this.#resolvers.delete(name)
-    this.#metrics.gauges.failover.delete(this.#label(name))
-  }
-
-  #label(resolver: string): string {
-    return `${this.#plan.name}/${resolver}`
-  }
 }

@@ -7,14 +7,15 @@ import type { Logger } from '../../lib/log.ts'
 import { RecentMap } from '../../lib/collections/recent-map.ts'
 import { mayImport } from '../../mesh/authorization/imports.ts'
 import type { ChainPlan, UpstreamPlan } from '../../mesh/plan/plan.ts'
-import type { Self } from '../../mesh/snapshot/snapshot.ts'
+import { names, type Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Http2Limits } from '../http2/limits.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
 import { Upstream } from '../upstream/upstream.ts'
 import type { DialerParts } from '../upstream/upstream-dialer.ts'
 import { HeldUpstream } from './held-upstream.ts'
-import { ChainRouter, type Router } from './router.ts'
+import { ChainRouter } from './chain-router.ts'
+import type { Router } from './router.ts'
 import { retireLimits } from '../io/retire.ts'
 
 export interface RoutedPlan {
@@ -136,8 +137,7 @@ export class Upstreams {
   #staysWarm(name: string, wasUsed: boolean): boolean {
     const plan = this.#applied?.plan
     if (!plan?.names?.size) return true
-    // The upstream name of a discovery chain's target starts with the chain's name and a slash.
-    const dialled = plan.chains.get(name.split('/', 1)[0]!) ?? plan.upstreams.get(name)
+    const dialled = plan.chains.get(names.dialledOf(name)) ?? plan.upstreams.get(name)
     if (dialled?.resource.listen) return true
     if (wasUsed) this.#recentlyUsed.set(name, true)
     return this.#recentlyUsed.has(name)
@@ -152,7 +152,7 @@ export class Upstreams {
     const upstreams = { get: (name: string) => this.#held.get(name)?.use() }
     for (const [name, plan] of chains) {
       const chain = this.#chains.get(name)
-      if (!chain) this.#chains.set(name, new ChainRouter(plan, upstreams, this.#metrics))
+      if (!chain) this.#chains.set(name, new ChainRouter(plan, upstreams, this.#metrics, this.#logger))
       else if (plan !== before?.get(name) || Object.values(plan.resource.targets).some(each => changedTargets.has(each)))
         chain.update(plan, upstreams)
     }

@@ -6,6 +6,7 @@ import type { KeyFailure } from '../../wire/key-refresher.ts'
 import { createRegistry, Gauge, readMetrics, registerCollected, registerCounter, Registry, type MetricsJson } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
 import { isServerError } from '../../mesh/balance/request-attempts.ts'
+import type { AvoidanceCause } from '../../mesh/records/avoidance.ts'
 import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
 import { names, type Self, type UpstreamName, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { CallerUsage } from './caller-usage.ts'
@@ -57,6 +58,30 @@ export interface RequestTallies {
   buckets: Durations['buckets']
 }
 
+/** Counters for the calls to one upstream that one service of a peer has served. */
+export interface ServedTallies extends RequestTallies {
+  upstream: string
+  target: UpstreamName
+  connections: Tally
+  failedConnections: Tally
+  /** TCP connections that got a response. */
+  answered: number
+}
+
+/** A target that the proxy has left, or an instance of a target that it has ejected. */
+export interface Avoided {
+  /** The name that the app dials. */
+  upstream: string
+  target: UpstreamName
+  /** The target as `why` names it. */
+  name: string
+  /** The address of an instance, or its key at a peer. Absent if the whole target is left. */
+  endpoint?: string
+  cause: AvoidanceCause
+  /** Absent if health checks or probes end it. */
+  nextTrialMs?: number | undefined
+}
+
 interface LastFailure {
   detail: string
   target: UpstreamResource | undefined
@@ -74,8 +99,6 @@ export class ProxyMetrics {
   #labels: { component: string; proxy?: string }
   /** The number of requests by upstream that took longer than `slowMs` because they were streams, downloads or uploads. */
   readonly transfers = new Map<string, number>()
-  /** Counts the outbound TCP connections that got a response, by upstream. */
-  readonly answered = new Map<string, number>()
   /** See `CallCounts.abandoned`; by upstream. */
   readonly abandoned = new Map<string, number>()
   /** By upstream; the empty name is the app. */
@@ -89,6 +112,8 @@ export class ProxyMetrics {
   readonly #lastFailures = new Map<Tally, LastFailure>()
   /** For traffic reports: the number of requests that a peer or another partition denied, keyed by upstream and then by `names.of(target)`. */
   readonly remoteDenials = new Map<string, Map<string, number>>()
+  /** By upstream and target. */
+  readonly #served = new Map<string, ServedTallies>()
   /** The number of denial series of each peer and partition, for the limit `maxDenialSeries`. */
   readonly #denialSeries = new Map<string, number>()
   readonly #families = new Map<string, Family>()
@@ -106,6 +131,8 @@ export class ProxyMetrics {
     ejected: new Map<string, () => number>(),
     /** The index of the failover target in use, for each discovery chain and resolver. */
     failover: new Map<string, () => number>(),
+    /** What each upstream and each router avoids. */
+    avoided: new Map<object, () => Avoided[]>(),
     /** The index of the locality tier in use, for each upstream. */
     locality: new Map<string, () => number>(),
     /** The number of usable reverse sessions with each peer. */
@@ -156,6 +183,16 @@ export class ProxyMetrics {
       'isthmus_proxy_unanswered_connections_total',
       'TCP connections to an upstream that the other end closed first, without sending a byte.',
       ['upstream'],
+    )
+    this.#counter(
+      'isthmus_proxy_peer_requests_total',
+      'Requests by the peer and service that they went to, after routes, splits and failover.',
+      ['upstream', 'peer', 'target', 'class'],
+    )
+    this.#counter(
+      'isthmus_proxy_peer_connections_total',
+      'TCP connections by the peer and service that they went to, after redirects and failover.',
+      ['upstream', 'peer', 'target', 'outcome'],
     )
     this.#counter('isthmus_proxy_dropped_records_total', 'Lines of the access log and spans that were dropped.', ['kind'])
     this.#counter('isthmus_proxy_decisions_total', 'Intention decisions about requests and TCP connections.', ['decision'])
@@ -227,6 +264,21 @@ export class ProxyMetrics {
       gauges.reverseSessions,
     )
     by('isthmus_proxy_ejected_endpoints', 'Endpoints that are currently ejected.', 'upstream', 'max', gauges.ejected)
+    registerCollected(
+      registry,
+      'gauge',
+      {
+        name: 'isthmus_proxy_next_trial_seconds',
+        help: 'Seconds until a left target, or an ejected endpoint of a target, is tried again. The series exists only while calls avoid it.',
+        labelNames: ['upstream', 'target', 'endpoint', 'cause'],
+        aggregator: 'min',
+      },
+      () =>
+        this.avoided().map(({ upstream, name, endpoint = '', cause, nextTrialMs = 0 }) => ({
+          labels: { upstream, target: name, endpoint, cause },
+          value: Math.ceil(nextTrialMs / 1000),
+        })),
+    )
   }
 
   /** Outside the default partition, every series has the label `partition`. */
@@ -253,6 +305,37 @@ export class ProxyMetrics {
       seconds,
       buckets,
     }
+  }
+
+  served(upstream: string, { service, peer }: UpstreamName): ServedTallies {
+    const key = [upstream, peer, service].join('\0')
+    const known = this.#served.get(key)
+    if (known) return known
+    const labels = { upstream, peer, target: service }
+    const requests = (cls: StatusClass) => this.#tally('isthmus_proxy_peer_requests_total', { ...labels, class: cls })
+    const connections = (outcome: 'ok' | 'failed') => this.#tally('isthmus_proxy_peer_connections_total', { ...labels, outcome })
+    const served: ServedTallies = {
+      byClass: [requests('none'), requests('1xx'), requests('2xx'), requests('3xx'), requests('4xx'), requests('5xx')],
+      seconds: { count: 0 },
+      buckets: new Float64Array(durationBoundsMs.length + 1),
+      upstream,
+      target: { service, peer },
+      connections: connections('ok'),
+      failedConnections: connections('failed'),
+      answered: 0,
+    }
+    this.#served.set(key, served)
+    return served
+  }
+
+  allServed(): Iterable<ServedTallies> {
+    return this.#served.values()
+  }
+
+  /** Lists each left target and ejected instance once, although a gateway has a router for each peer that calls. */
+  avoided(): Avoided[] {
+    const all = [...this.gauges.avoided.values()].flatMap(read => read())
+    return [...new Map(all.map(each => [[each.upstream, each.name, each.endpoint].join('\0'), each])).values()]
   }
 
   decision(decision: DecisionLabel): Tally {
@@ -347,6 +430,7 @@ export class ProxyMetrics {
     for (const { tallies } of this.#families.values()) for (const { tally } of tallies.values()) sum += tally.count
     for (const each of this.callers.read()) sum += each.receivedBytes + each.sentBytes + each.connections + each.failedConnections
     for (const count of this.abandoned.values()) sum += count
+    for (const { answered } of this.#served.values()) sum += answered
     return sum
   }
 

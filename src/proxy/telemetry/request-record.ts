@@ -155,7 +155,7 @@ export class RequestRecord implements RequestFacts {
   span: OpenSpan | undefined
   /** The start time on the monotonic clock, which `respondedMs` also uses. */
   begunMs = 0
-  private respondedMs = 0
+  respondedMs = 0
   private response: ReadableHead | undefined
   private target = ''
   private isWaiting = false

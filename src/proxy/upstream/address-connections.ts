@@ -1,6 +1,7 @@
 /**
  * The connections of a pool to one address. Decides which one carries the next request, when an extra one is opened, and which are
- * replaced. Invariant: `ready` holds exactly the connections whose state is READY.
+ * replaced. The connections to each chosen instance behind a gateway form a group of their own, whose `gateway` judges the path for all.
+ * Invariant: `ready` holds exactly the connections whose state is READY.
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
@@ -52,12 +53,14 @@ const churn = { lastsMs: 1000, busyRequests: 16 } as const
 export class AddressConnections<Lease> {
   readonly address: string
   readonly all = new Set<PooledConnection<Lease>>()
+  /** The group of the address itself, whose connections name no instance. It is this group, unless this one leads to a chosen instance. */
+  readonly gateway: AddressConnections<Lease>
+  /** The groups of the chosen instances behind this address, by key. */
+  readonly instances = new Map<string, AddressConnections<Lease>>()
   readonly dials: Dial[] = []
   requests = 0
   /** The limit of concurrent requests on one connection, as the server last announced it. */
   serverRequests = Infinity
-  /** True if a connection is silent or congested. The others are then pinged, too. */
-  hasLatePing = false
   /** If true, one multiplexed connection stays open even without requests. */
   isWarm = false
   /** Number of requests in progress at which another connection is opened. */
@@ -68,7 +71,10 @@ export class AddressConnections<Lease> {
   readonly #limits: PoolLimits
   readonly #ready: PooledConnection<Lease>[] = []
   /** Minimum number of multiplexed connections, however few requests there are. */
-  #minConnections: number
+  #minConnections = 1
+  /** Most connections that are opened because the others are in use. */
+  #spareConnections: number
+  #hasLatePing = false
   #retryAtMs = 0
   #rewarmAtMs = 0
   #churnsUntilMs = 0
@@ -76,16 +82,27 @@ export class AddressConnections<Lease> {
   #uses = 0
   #serverIdle = { ms: Infinity, untilMs: 0 }
 
-  constructor(address: string, owner: AddressOwner<Lease>, limits: PoolLimits, minConnections: number) {
+  constructor(address: string, owner: AddressOwner<Lease>, limits: PoolLimits, gateway?: AddressConnections<Lease>) {
     this.address = address
+    this.gateway = gateway ?? this
     this.#owner = owner
     this.#limits = limits
-    this.#minConnections = Math.min(minConnections, limits.maxConnections)
+    this.#spareConnections = limits.maxConnections
     this.expectedRequests = limits.expectedRequests
   }
 
   get isUnused(): boolean {
-    return this.all.size === 0 && this.dials.length === 0
+    return this.all.size === 0 && this.dials.length === 0 && this.instances.size === 0
+  }
+
+  /** True if a connection to the address is silent or congested. The others are then pinged, too. */
+  get hasLatePing(): boolean {
+    return this.gateway.#hasLatePing
+  }
+
+  /** True if a multiplexed connection accepts requests and answers its pings. */
+  get responds(): boolean {
+    return this.#multiplexed.some(({ isSilent }) => !isSilent)
   }
 
   get hasMinConnections(): boolean {
@@ -121,8 +138,7 @@ export class AddressConnections<Lease> {
 
   /** True if data arrived from the address within the last `heardMs`. */
   get isHeard(): boolean {
-    for (const { silentForMs, link } of this.all) if (link?.isStalled === false && silentForMs < this.#limits.heardMs) return true
-    return false
+    return this.gateway.withInstances.some(({ silentForMs, link }) => link?.isStalled === false && silentForMs < this.#limits.heardMs)
   }
 
   /**
@@ -148,11 +164,27 @@ export class AddressConnections<Lease> {
   }
 
   /**
+   * Chooses the best open connection to any instance behind this gateway for which `isUsable` holds. Equally good ones take turns, and come
+   * before the connections that name no instance, which only `mayGuess` allows.
+   */
+  chooseAnyInstance(fresh: boolean, isUsable: (instance: Endpoint) => boolean, mayGuess: boolean): PooledConnection<Lease> | undefined {
+    let best: PooledConnection<Lease> | undefined
+    for (const group of this.instances.values()) {
+      const connection = group.choose(fresh)
+      if (connection === undefined || !isUsable(connection.endpoint.keyed!.instance)) continue
+      if (best === undefined || connection.rank < best.rank || (connection.rank === best.rank && isBefore(connection, best)))
+        best = connection
+    }
+    const unkeyed = mayGuess ? this.choose(fresh) : undefined
+    return unkeyed !== undefined && (best === undefined || unkeyed.rank < best.rank) ? unkeyed : best
+  }
+
+  /**
    * Begins a request on a connection. Returns undefined if the connection has just broken; it is then drained, so `choose` does not return
    * it again.
    */
   lend(connection: PooledConnection<Lease>, fresh: boolean): Lease | undefined {
-    connection.lastUse = ++this.#uses
+    connection.lastUse = ++this.gateway.#uses
     const lease = connection.open(fresh)
     if (lease === undefined) connection.drain()
     return lease
@@ -163,12 +195,16 @@ export class AddressConnections<Lease> {
     this.expectedRequests = connection.isMultiplexed ? this.#limits.expectedRequests : 1
     this.ready(connection)
     if (connection.isMultiplexed) this.#drainReplaced()
-    this.#setSilent(false)
+    this.heard()
     this.recount()
   }
 
-  setMinConnections(count: number): void {
-    this.#minConnections = Math.min(count, this.#limits.maxConnections)
+  /** `spare` limits the connections that are opened only because the others are in use. */
+  setMinConnections(count: number, spare = this.#limits.maxConnections): void {
+    const min = Math.min(count, this.#limits.maxConnections)
+    if (min === this.#minConnections && spare === this.#spareConnections) return
+    this.#minConnections = min
+    this.#spareConnections = spare
     this.recount()
   }
 
@@ -183,6 +219,7 @@ export class AddressConnections<Lease> {
     for (const connection of this.all) if (connection.key !== key) connection.expire()
     this.#drainReplaced()
     this.recount()
+    for (const group of this.instances.values()) group.setKey(key)
   }
 
   /** Called periodically. Each call replaces at most one of the connections that were opened before `replaceBeforeMs`. */
@@ -190,17 +227,25 @@ export class AddressConnections<Lease> {
     for (const connection of this.all) connection.check(nowMs)
     this.#drainReplaced()
     if (replaceBeforeMs > 0) this.#replaceOne(replaceBeforeMs)
-    const multiplexed = this.#multiplexed
-    const hasSilent = [...this.all].some(({ link }) => link?.isSilent === true && !link.isStalled)
-    this.hasLatePing = hasSilent || multiplexed.some(({ isCongested }) => isCongested)
+    this.recount()
+    if (this.gateway !== this) return
+    for (const group of this.instances.values()) group.check(nowMs, 0)
+    this.forgetUnusedInstances()
+    const all = this.withInstances
+    const multiplexed = all.filter(isOpenAndMultiplexed)
+    const hasSilent = all.some(({ link }) => link?.isSilent === true && !link.isStalled)
+    this.#hasLatePing = hasSilent || multiplexed.some(({ isCongested }) => isCongested)
     this.#setSilent(hasSilent && multiplexed.every(({ isSilent }) => isSilent))
     if (this.isWarm) markLagging(multiplexed)
-    this.recount()
+  }
+
+  forgetUnusedInstances(): void {
+    for (const [key, group] of this.instances) if (group.isUnused && this.nowMs() >= group.#retryAtMs) this.instances.delete(key)
   }
 
   /** Decides when the next connection is opened. Called when a connection opens, closes or expires. */
   recount(): void {
-    const { maxConnections, leavingMs } = this.#limits
+    const { leavingMs } = this.#limits
     this.growAt = Infinity
     if (this.expectedRequests === 1 || this.dials.length > 0) return
     const nowMs = this.nowMs()
@@ -212,7 +257,7 @@ export class AddressConnections<Lease> {
     }
     const { busyRequests } = nowMs < this.#churnsUntilMs ? churn : this.#limits
     const isSinglePath = this.#owner.isSinglePath?.() === true
-    this.growAt = growsAt({ open, leaving, min: this.#minConnections, max: maxConnections, busyRequests, isSinglePath })
+    this.growAt = growsAt({ open, leaving, min: this.#minConnections, max: this.#spareConnections, busyRequests, isSinglePath })
   }
 
   // Called by connections.
@@ -290,7 +335,7 @@ export class AddressConnections<Lease> {
 
   /** A response has arrived, so the address is not silent, whatever the last check has found. */
   heard(): void {
-    this.#setSilent(false)
+    this.gateway.#setSilent(false)
   }
 
   /** Call this before any request on the connection is retried. */
@@ -301,13 +346,20 @@ export class AddressConnections<Lease> {
 
   closed(connection: PooledConnection<Lease>): void {
     this.all.delete(connection)
-    if (this.all.size === 0) this.#setSilent(false)
+    if (this.all.size === 0 && this.gateway.withInstances.length === 0) this.heard()
     this.recount()
   }
 
   /** The multiplexed connections that are not draining. */
   get #multiplexed(): PooledConnection<Lease>[] {
-    return [...this.all].filter(({ isMultiplexed, state }) => isMultiplexed && state !== 'DRAINING')
+    return [...this.all].filter(isOpenAndMultiplexed)
+  }
+
+  /** The connections of this group, and of the instances behind it. */
+  get withInstances(): PooledConnection<Lease>[] {
+    const connections = [...this.all]
+    for (const { all } of this.instances.values()) connections.push(...all)
+    return connections
   }
 
   /** Calls `recount` now, and again after `ms`, when another connection may be opened. */
@@ -340,6 +392,10 @@ export class AddressConnections<Lease> {
     this.#isSilent = isSilent
     this.#owner.silent(this.address, isSilent)
   }
+}
+
+function isOpenAndMultiplexed({ isMultiplexed, state }: PooledConnection): boolean {
+  return isMultiplexed && state !== 'DRAINING'
 }
 
 function markLagging(connections: readonly PooledConnection[]): void {

@@ -5,10 +5,12 @@
  */
 import type { PooledConnection, ConnectionFacts } from './pooled-connection.ts'
 import type { AttemptConnection, RequestAttempts } from '../../mesh/balance/request-attempts.ts'
+import type { PeerInstances } from '../../mesh/balance/peer-instances.ts'
 import { addressOf, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'
 import { sharedTimers, type TimerWheel, type Watched } from '../io/timer-wheel.ts'
 import { AddressConnections, type AddressOwner, type Dial } from './address-connections.ts'
+import { substituteFor } from './instance-choice.ts'
 import { poolLimits, type PoolLimits } from './pool-limits.ts'
 import { StickyRun } from './sticky-run.ts'
 import { overflow } from './upstream-limits.ts'
@@ -75,6 +77,9 @@ export interface PoolGateways {
   readonly warm: readonly Endpoint[]
   /** Minimum number of multiplexed connections to each gateway that is in use. */
   readonly minConnections: number
+  /** Set if the proxy chooses among the instances behind the gateways. Each then gets at least `minPerInstance` connections. */
+  readonly instances?: PeerInstances | undefined
+  readonly minPerInstance?: number
   /** How many consecutive requests may stay on one connection. */
   readonly maxRun: number
   /** True if a request may use `kept`, the gateway of the previous request, although the load balancer chose `picked`. */
@@ -128,6 +133,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   #usedAtMs = -Infinity
   #key = ''
   #minConnections = 1
+  /** True while calls on a silent connection wait for another path to their server. */
+  #needsPath = false
   #isClosed = false
 
   constructor(dialer: PoolDialer<Lease, Stream>, limits: Partial<PoolLimits> = {}, timers: TimerWheel = sharedTimers) {
@@ -157,9 +164,38 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
    * it waits, the promise stays pending. `fresh`: the last attempt broke, so the stream must not have carried a request before.
    */
   acquire(attempts: RequestAttempts, fresh = false): Acquired<Lease> {
-    const endpoint = this.#dialer.pick(attempts, fresh)
+    const endpoint = this.#pick(attempts, fresh)
     if ('reset' in endpoint) return this.#unlessReturned(attempts, endpoint)
     return this.#take(endpoint, attempts, fresh) ?? this.#wait(endpoint, attempts)
+  }
+
+  #pick(attempts: RequestAttempts, fresh: boolean): Endpoint | ConnectFailure {
+    if (attempts.hash !== undefined) return this.#dialer.pick(attempts, fresh)
+    const picked = (fresh ? undefined : this.instanceOfRun()) ?? this.#dialer.pick(attempts, fresh)
+    return 'reset' in picked ? picked : this.preferOpen(picked, fresh)
+  }
+
+  /**
+   * Returns the way to the instance that a series of large requests stays with, if there is one. Ask before the load balancer, or a run of
+   * whole rounds would make it pick the same instance for the next run.
+   */
+  instanceOfRun(): Endpoint | undefined {
+    const gateways = this.#dialer.gateways?.()
+    if (gateways?.instances?.takesTurns !== true) return undefined
+    const endpoint = this.#run.next(gateways.maxRun)?.endpoint
+    return endpoint?.keyed && gateways.instances.isUsable(endpoint.keyed.instance) ? endpoint : undefined
+  }
+
+  /** Returns the endpoint that serves a request without a hash, for which the load balancer has chosen `picked` (instance-choice.ts). */
+  preferOpen(picked: Endpoint, fresh = false): Endpoint {
+    const instances = picked.keyed && this.#dialer.gateways?.()?.instances
+    if (instances === undefined) return picked
+    const group = this.#addressOf(picked)
+    // Without multiplexing, a request waits for a connection of its own whichever instance it goes to.
+    if (group.expectedRequests === 1 || group.choose(fresh)?.rank === 0) return picked
+    const { endpoint, dials } = substituteFor(picked, group, instances, fresh)
+    if (dials) this.#dial(picked, true)
+    return endpoint
   }
 
   /** Fails a request for a timeout that it has not waited for itself, unless an endpoint turns out to be back. */
@@ -176,7 +212,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   takeForTunnel(endpoint: Endpoint, instances: number): Lease | undefined {
     const address = this.#addressOf(endpoint)
     this.#wasUsed = true
-    return instances > 1 && !address.hasMinConnections && address.choose(false)?.requests !== 0
+    return instances > 1 && endpoint.keyed === undefined && !address.hasMinConnections && address.choose(false)?.requests !== 0
       ? undefined
       : this.#take(endpoint, undefined)
   }
@@ -187,7 +223,11 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     const gateways = dialer.gateways?.()
     this.#wasUsed = true
     let kept = gateways === undefined || fresh ? undefined : this.#run.next(gateways.maxRun)
-    if (kept !== undefined && !gateways!.isAsGood(kept.endpoint, picked)) kept = undefined
+    if (
+      kept !== undefined &&
+      (kept.endpoint.keyed?.instance.id !== picked.keyed?.instance.id || !gateways!.isAsGood(kept.endpoint, picked))
+    )
+      kept = undefined
     const endpoint = kept === undefined || addressOf(kept.endpoint) === addressOf(picked) ? picked : kept.endpoint
     if (dialer.needsNewConnection?.(endpoint) === true) return undefined
     const address = this.#addressOf(endpoint)
@@ -293,7 +333,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   #opened(stream: Stream, endpoint: Endpoint, key: string, waiting: Waiter<Lease>[]): void {
-    for (const waiter of waiting) if (waiter.endpoint !== endpoint) this.#redirect(waiter, endpoint)
+    for (const waiter of waiting) if (this.#addressOf(waiter.endpoint) !== this.#addressOf(endpoint)) this.#redirect(waiter, endpoint)
     // `#add` also offers the connection to the waiting requests.
     this.#add(stream, endpoint, key)
     // Some requests may still wait, because the connection carries fewer than expected or older requests were served first.
@@ -318,10 +358,32 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     for (const waiter of waiting) {
       const connection = this.#dialer.needsNewConnection?.(waiter.endpoint) === true ? undefined : address.choose(false)
       if (connection !== undefined && this.#serve(waiter, connection)) continue
-      if (dial.isExtra) this.#dialFor(waiter)
-      else this.#resolve(waiter, waiter.hasJoined ? this.#unlessReturned(waiter.attempts, failure) : failure)
+      if (dial.isExtra) {
+        if (!this.#leaveEjected(waiter)) this.#dialFor(waiter)
+        continue
+      }
+      if (this.mayUseAnyInstance(failure)) this.#takeAny(waiter)
+      if (this.#line.has(waiter)) this.#resolve(waiter, waiter.hasJoined ? this.#unlessReturned(waiter.attempts, failure) : failure)
     }
     this.dialForWaiting()
+  }
+
+  /** True if a call may take a connection to any of a peer's instances after this failure. A quota may have refused the new connection. */
+  mayUseAnyInstance({ reset }: ConnectFailure): boolean {
+    return reset !== 'connection timeout' && this.#dialer.gateways?.()?.instances !== undefined
+  }
+
+  /** Starts again with a request whose chosen instance was ejected while it waited. Returns false for any other request. */
+  #leaveEjected(waiter: Waiter<Lease>): boolean {
+    const instance = waiter.endpoint.keyed?.instance
+    if (instance === undefined || this.#dialer.gateways?.()?.instances?.outlier.doubts(instance) !== true) return false
+    this.#restart(waiter)
+    return true
+  }
+
+  #restart(waiter: Waiter<Lease>): void {
+    this.#leave(waiter)
+    waiter.resolve(this.acquire(waiter.attempts))
   }
 
   /** Offers a connection with room to the waiting requests, in order: to those that wait for its address, or for any connection. */
@@ -334,7 +396,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   #takeAny(waiter: Waiter<Lease>): void {
-    for (const address of this.#addresses.values()) {
+    for (const address of this.#groups()) {
       const connection = address.choose(false)
       if (connection === undefined || this.#dialer.needsNewConnection?.(connection.endpoint) === true) continue
       if (this.#serve(waiter, connection)) return
@@ -399,9 +461,20 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
    * instance.
    */
   setMinConnections(count: number): void {
-    if (count === this.#minConnections) return
     this.#minConnections = count
-    for (const address of this.#addresses.values()) address.setMinConnections(count)
+    for (const group of this.#groups()) this.#size(group)
+  }
+
+  /**
+   * Sets the number of connections that a group wants. While the proxy chooses the instances, a gateway needs only one connection that names
+   * none, and the instances divide the limit of spare sessions for TCP connections among them.
+   */
+  #size(group: AddressConnections<Lease>): void {
+    const { instances, minPerInstance = 1 } = this.#dialer.gateways?.() ?? {}
+    if (instances === undefined) return group.setMinConnections(this.#minConnections)
+    if (group.gateway === group) return group.setMinConnections(this.#needsPath || instances.areRefused ? this.#minConnections : 1)
+    const { busyRequests, maxConnections } = this.#limits
+    group.setMinConnections(minPerInstance, busyRequests === 1 ? Math.ceil(maxConnections / instances.endpoints.length) : maxConnections)
   }
 
   /** Drains or closes the connections that a new plan no longer has. */
@@ -409,11 +482,12 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     this.#byEndpoint = new WeakMap()
     this.#run.end()
     for (const [name, address] of this.#addresses) {
-      for (const connection of address.all) {
+      for (const connection of address.withInstances) {
         const outcome = verdict(this.#streams.get(connection)!, connection.endpoint)
         if (outcome === 'close') connection.destroy()
         else if (outcome === 'drain') connection.drain()
       }
+      address.forgetUnusedInstances()
       if (address.isUnused) this.#addresses.delete(name)
     }
   }
@@ -455,6 +529,11 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     return this.#addresses.get(address)?.isHeard === true
   }
 
+  /** True if a connection to an endpoint that `matches` accepts requests and answers its pings. */
+  responds(matches: (endpoint: Endpoint) => boolean): boolean {
+    return this.#connections().some(each => each.isMultiplexed && each.state === 'READY' && !each.isSilent && matches(each.endpoint))
+  }
+
   check(nowMs: number): void {
     this.#dialer.checked?.()
     const replaceBeforeMs = this.#dialer.replaceBeforeMs?.() ?? 0
@@ -462,12 +541,11 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
     // Spare connections are watched as closely as those in use, so that they are ready for a failover.
     if (this.#wasUsed) this.#wake()
     const warm = this.#warmGateways(gateways, nowMs)
-    if (gateways !== undefined) this.setMinConnections(gateways.minConnections)
     let isUnused = warm.size === 0
     for (const address of this.#addresses.values()) {
       address.isWarm = warm.has(address)
       address.check(nowMs, replaceBeforeMs)
-      for (const connection of address.all) {
+      for (const connection of address.withInstances) {
         if (connection.link === undefined) continue
         if (connection.link.isStalled && this.#dialer.isHealthy?.(connection.endpoint) === false) connection.destroy()
         // The connection may have been silent until now, so offer it to the waiting requests again.
@@ -476,7 +554,8 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       isUnused &&= address.isUnused
     }
     if (gateways !== undefined) this.#leaveSilentGateways()
-    const needsPath = this.#dialer.fenceSilent?.() === true
+    const needsPath = (this.#needsPath = this.#dialer.fenceSilent?.() === true)
+    if (gateways !== undefined) this.setMinConnections(gateways.minConnections)
     const hasRequests = warm.size > 0 && this.busyCount > 0
     const use = { hasRequests, sinceRequestMs: nowMs - this.#usedAtMs, isSinglePath: gateways?.isSinglePath === true }
     for (const [address, endpoint] of warm) {
@@ -492,11 +571,15 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
 
   /** Serves the requests that wait for a gateway without a responding connection through another one, if the load balancer now picks that. */
   #leaveSilentGateways(): void {
-    for (const waiter of this.#line) {
+    // Iterate over a copy, because a request that starts again joins the line anew.
+    for (const waiter of Array.from(this.#line)) {
       if (waiter.dial?.isExtra !== true || this.#addressOf(waiter.endpoint).rttMs < Infinity) continue
-      const picked = this.#dialer.pick(waiter.attempts, false)
-      const connection = 'reset' in picked ? undefined : this.#addressOf(picked).choose(false)
+      const picked = this.#pick(waiter.attempts, false)
+      if ('reset' in picked || !this.#line.has(waiter)) continue
+      const connection = this.#addressOf(picked).choose(false)
       if (connection?.isSilent === false && !connection.isAvoided) this.#serve(waiter, connection)
+      // The instance of a hashed request may have no connection through the other gateway yet.
+      else if (picked.keyed && connection === undefined && addressOf(picked) !== addressOf(waiter.endpoint)) this.#restart(waiter)
     }
   }
 
@@ -529,17 +612,34 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
   }
 
   #addressOf(endpoint: Endpoint): AddressConnections<Lease> {
+    if (endpoint.keyed) return this.#instanceGroup(this.#addressOf(endpoint.keyed.gateway), endpoint.keyed.instance.id)
     let address = this.#byEndpoint.get(endpoint)
     if (address !== undefined) return address
     const name = addressOf(endpoint)
     address = this.#addresses.get(name)
-    if (address === undefined)
-      this.#addresses.set(name, (address = new AddressConnections(name, this.#owner, this.#limits, this.#minConnections)))
+    if (address === undefined) {
+      this.#addresses.set(name, (address = new AddressConnections(name, this.#owner, this.#limits)))
+      this.#size(address)
+    }
     this.#byEndpoint.set(endpoint, address)
     return address
   }
 
+  #instanceGroup(gateway: AddressConnections<Lease>, key: string): AddressConnections<Lease> {
+    let group = gateway.instances.get(key)
+    if (group === undefined) {
+      gateway.instances.set(key, (group = new AddressConnections(gateway.address, this.#owner, this.#limits, gateway)))
+      this.#size(group)
+    }
+    return group
+  }
+
+  /** The groups of all addresses, and of the instances behind them. */
+  #groups(): AddressConnections<Lease>[] {
+    return [...this.#addresses.values()].flatMap(address => [...address.instances.values(), address])
+  }
+
   #connections(): PooledConnection<Lease>[] {
-    return [...this.#addresses.values()].flatMap(({ all }) => [...all])
+    return [...this.#addresses.values()].flatMap(address => address.withInstances)
   }
 }

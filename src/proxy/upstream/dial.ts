@@ -54,6 +54,8 @@ export async function dialTls(
   }
   socket.setNoDelay(true)
   if (!tcp) keepAlive(socket, target.isOfPeer || leavesCluster)
+  let wasConnected = tcp !== undefined
+  socket.once('connect', () => (wasConnected = true))
   let identity: PeerIdentity | undefined
   // Node destroys a socket whose certificate it rejects, and the certificate with it. Read it first, for the log.
   socket.prependOnceListener('secure', () => {
@@ -68,8 +70,9 @@ export async function dialTls(
     if (identity === undefined) return wrongIdentity
     return { ok: true, stream: useSharedBuffer(socket), connectMs: tcp?.connectMs }
   })
-  if (dialled.ok || dialled.reason === 'timeout') return dialled
-  return { ...dialled, dateFault: dateFault(knownChain(socket), target.roots, Date.now()) }
+  if (dialled.ok) return dialled
+  if (dialled.reason === 'timeout') return { ...dialled, wasConnected }
+  return { ...dialled, wasConnected, dateFault: dateFault(knownChain(socket), target.roots, Date.now()) }
 }
 
 /** The identity of the server; undefined if the upstream does not accept it. Checked again when the plan changes. */

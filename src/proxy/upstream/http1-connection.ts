@@ -14,6 +14,7 @@ const keepAliveMarginMs = 1500
 /** This class has no `appUnreached`: its server is the app or a proxy other than isthmus, whose reports of unreachable apps are ignored. */
 export class Http1Connection extends PooledConnection<UpstreamStream> implements UpstreamStream {
   readonly isMultiplexed = false
+  readonly own = false
   readonly stream: ByteStream
   reusable = false
   isUpgraded = false

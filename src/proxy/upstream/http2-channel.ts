@@ -18,7 +18,6 @@ export class Channel extends PooledConnection<Channel> implements Carrier {
   readonly stream: Duplex
   readonly session: Http2Session
   override readonly link: LinkMonitor
-  /** The server is an isthmus proxy, so its reports of an unreachable app are trusted. */
   readonly own: boolean
   private readonly limits: ChannelLimits
   private emptySinceMs: number

@@ -15,6 +15,7 @@ import type { MuxStream } from '../mux/stream.ts'
 /** Base class of the pooled sessions for HTTP/1.1 requests and for TCP connections. */
 export abstract class PooledSession<Lease> extends PooledConnection<Lease> {
   readonly isMultiplexed = true
+  readonly own = true
   override readonly link: LinkMonitor
   readonly session: MuxSession
 
@@ -64,6 +65,11 @@ export class MuxConnection extends PooledSession<UpstreamStream> {
 
   protected get isAwaited(): boolean {
     return this.facts.group.requests > 0
+  }
+
+  /** A sidecar answers the failures of its app with a response, so it resets a stream of a working session only to refuse it. */
+  override get resetsToRefuse(): boolean {
+    return !this.session.isClosed
   }
 
   override get idleStreams(): number {

@@ -33,6 +33,8 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
   readonly openedAtMs: number
   /** True if the connection carries several requests at a time. */
   abstract readonly isMultiplexed: boolean
+  /** True if the server is an isthmus proxy, so that its reports of an unreachable app or of a limit are trusted. */
+  abstract readonly own: boolean
   /** Only multiplexed connections are pinged. */
   readonly link: LinkMonitor | undefined = undefined
   state: AttemptConnection['state'] = 'READY'
@@ -83,6 +85,10 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
   /** The current time, on the same clock as `openedAtMs`. */
   nowMs(): number {
     return this.facts.group.nowMs()
+  }
+
+  get resetsToRefuse(): boolean {
+    return false
   }
 
   /** Connections with a lower load are used first. */

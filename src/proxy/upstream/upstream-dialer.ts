@@ -24,17 +24,29 @@ import { readBundle } from '../identity/peer-identity.ts'
 import { renewCertificates } from '../identity/renewal.ts'
 import type { Opened } from './connection-pool.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
-import { muxProtocol, ownProtocols, tcpMuxProtocol, tcpProtocols, type ClientContexts, type ProxyIdentity } from '../identity/tls.ts'
+import {
+  muxProtocol,
+  ownProtocols,
+  plainTcpProtocol,
+  tcpMuxProtocol,
+  tcpProtocols,
+  type ClientContexts,
+  type ProxyIdentity,
+} from '../identity/tls.ts'
 import { headStartMs, raceDials } from './dial-race.ts'
 import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../telemetry/request-record.ts'
-import type { Outlier } from '../../mesh/balance/outlier.ts'
+import { instanceProtocol } from '../../wire/instance-protocol.ts'
+import type { UpstreamLimits } from './upstream-limits.ts'
 import { probeLimits } from './probes.ts'
 
 /** Most endpoints that are tried for one connection, and how many of those attempts may time out. */
 const maxAttempts = 8
 const maxTimeouts = 3
+/** Most instances of a peer that are tried for one connection, before its gateway chooses. */
+const maxInstances = 3
+const noneTried: ReadonlySet<string> = new Set()
 /** A gateway and its callers learn of its new address at slightly different times. Refused dials are repeated for this long, once per outage. */
 export const gatewayMove = { graceMs: 600, retryMs: 200 }
 
@@ -67,10 +79,12 @@ export interface DialerParts {
 }
 
 interface DialerOwner {
-  outlier: Outlier
+  limits: Pick<UpstreamLimits, 'outlier' | 'instances' | 'reached'>
   isQuiet(): boolean
   awaitReturn(): Promise<boolean>
   failed(endpoint: Endpoint, timedOut: boolean, detail: string): void
+  /** Called instead of `failed` if a gateway has accepted the connection, while the proxy chooses among the instances behind it. */
+  failedBehindGateway(endpoint: Endpoint, failure: DialFailure): void
   /** Takes over a connection that lost a race. */
   surplus(late: { ok: true; stream: Socket; endpoint: Endpoint; target: TlsTarget }): void
 }
@@ -118,6 +132,7 @@ export class UpstreamDialer {
     this.update(plan, identity)
   }
 
+  /** The owner's limits must already have the plan. */
   update(plan: UpstreamPlan, identity: ProxyIdentity): void {
     const { key, context } = this.#contexts.get(identity, plan.rootPems)
     const { sni } = plan.resource
@@ -135,7 +150,7 @@ export class UpstreamDialer {
     if (plan === this.#plan) return
     this.#plan = plan
     this.#cause = undefined
-    this.gateways = isBehindGateways(plan.resource) ? new UpstreamGateways(plan, this.gateways) : undefined
+    this.gateways = isBehindGateways(plan.resource) ? new UpstreamGateways(plan, this.#owner.limits.instances, this.gateways) : undefined
   }
 
   /** The reason why a request got no connection, derived from the plan and the last failed dial. */
@@ -185,7 +200,32 @@ export class UpstreamDialer {
 
   pick(tried: ReadonlySet<string>, hash: number | undefined): Endpoint | undefined {
     this.#hasPicked = true
-    return this.#owner.outlier.pick((this.gateways ?? this.#plan).picker, tried, this.#plan.resource.connectTimeoutMs, hash)
+    const instance = this.#pickInstance(tried, hash)
+    // A gateway that was tried may be the only way to another instance.
+    return this.#pickEndpoint(tried, hash, instance) ?? (instance && tried.size > 0 ? this.routeTo(instance) : undefined)
+  }
+
+  /** Returns the endpoint that leads to an instance of a peer. This does not count as use of the upstream. */
+  routeTo(instance: Endpoint): Endpoint | undefined {
+    return this.#pickEndpoint(noneTried, undefined, instance)
+  }
+
+  /** Returns undefined if the gateway chooses. It does so for a TCP connection that needs a handshake of its own, unless that has a hash. */
+  #pickInstance(tried: ReadonlySet<string>, hash: number | undefined): Endpoint | undefined {
+    const { instances } = this.#owner.limits
+    const { protocol, connectTimeoutMs } = this.#plan.resource
+    if (instances === undefined || (protocol === 'tcp' && hash === undefined && !this.multiplexesTcp())) return undefined
+    return instances.pick(tried, connectTimeoutMs, hash)
+  }
+
+  #pickEndpoint(tried: ReadonlySet<string>, hash: number | undefined, instance: Endpoint | undefined): Endpoint | undefined {
+    const { outlier, instances } = this.#owner.limits
+    const { picker } = this.gateways ?? this.#plan
+    const { connectTimeoutMs } = this.#plan.resource
+    if (instance === undefined || instances === undefined) return outlier.pick(picker, tried, connectTimeoutMs, hash)
+    const gatewayHash = instances.hashOf(instance)
+    const gateway = outlier.pick(picker, tried, connectTimeoutMs, gatewayHash)
+    return gateway && instances.through(gateway, instance)
   }
 
   /** Records the time of recent calls, so that they need not read the clock. Call it periodically. */
@@ -200,16 +240,21 @@ export class UpstreamDialer {
     return performance.now() - this.#pickedAtMs >= probeLimits.idleMs
   }
 
-  /** Tries up to `maxAttempts` endpoints. Gateways are raced, unless a hash ties the caller to one. */
-  async dial(first: Endpoint | undefined, hash: number | undefined): Promise<Opened<Socket>> {
+  /**
+   * Tries up to `maxAttempts` endpoints. Gateways are raced, unless a hash ties the caller to one. If `first` leads to a chosen instance,
+   * the other gateways are asked for the same one, and then up to `instancesLeft` others are tried.
+   */
+  async dial(first: Endpoint | undefined, hash: number | undefined, instancesLeft = maxInstances - 1): Promise<Opened<Socket>> {
     const tried = new Set<string>()
-    const distances = hash === undefined ? this.gateways?.distances : undefined
+    const instance = first?.keyed?.instance
+    const distances = hash === undefined || instance ? this.gateways?.distances : undefined
+    const refusing: Endpoint[] = []
     let [attempts, timeouts] = [0, 0]
     let failure: DialFailure | undefined
     const won = await raceDials({
       next: () => {
         if (++attempts > maxAttempts || timeouts >= maxTimeouts) return undefined
-        return attempts === 1 && first ? first : this.pick(tried, hash)
+        return attempts === 1 && first ? first : this.#pickEndpoint(tried, hash, instance)
       },
       dial: async endpoint => {
         tried.add(addressOf(endpoint))
@@ -218,6 +263,7 @@ export class UpstreamDialer {
         if (!dialled.ok) {
           failure = dialled
           if (dialled.reason === 'timeout') timeouts += 1
+          else if (instance && dialled.wasConnected) refusing.push(endpoint)
           return undefined
         }
         // If the plan has changed meanwhile, the server may no longer be accepted.
@@ -231,8 +277,16 @@ export class UpstreamDialer {
       overtaken: endpoint => distances?.overtaken(endpoint),
       surplus: late => this.#owner.surplus(late),
     })
-    if (won) return won
-    if (this.#mayBeMoving(failure)) return delay(gatewayMove.retryMs).then(() => this.dial(undefined, hash))
+    if (won) {
+      // The instance works, so the fault lies with the gateways that did not reach it.
+      for (const endpoint of refusing) this.#owner.failed(endpoint, false, 'it does not reach an instance that another gateway reaches')
+      return won
+    }
+    if (instance && failure?.wasConnected && (failure.reason !== 'timeout' || this.#owner.limits.outlier.reaches(this.#plan.endpoints))) {
+      const next = hash !== undefined && instancesLeft > 0 ? this.pick(new Set([addressOf(instance)]), hash) : undefined
+      return this.dial(next, hash, instancesLeft - 1)
+    }
+    if (this.#mayBeMoving(failure)) return delay(gatewayMove.retryMs).then(() => this.dial(instance && this.routeTo(instance), hash))
     const hasTriedNone = attempts === 1
     if (hasTriedNone && (await this.#owner.awaitReturn())) return this.dial(undefined, hash)
     return { ok: false, failure: failure ? { reset: failure.reset } : this.noEndpoint }
@@ -251,7 +305,12 @@ export class UpstreamDialer {
     const { connectTimeoutMs } = this.#plan.resource
     // After a quiet time, the local gateway may have to wait for a new reverse session. Further attempts do not wait again.
     const mayWait = this.#plan.isReverse && this.#owner.isQuiet() && isIdleAfter(performance.now() - this.#dialedAtMs)
-    const dialled = await dialTls(endpoint, target, alpn, Math.max(connectTimeoutMs, mayWait ? linkLimits.redialWaitMs : 0))
+    const dialled = await dialTls(
+      endpoint,
+      target,
+      withInstance(alpn, endpoint),
+      Math.max(connectTimeoutMs, mayWait ? linkLimits.redialWaitMs : 0),
+    )
     this.#dialedAtMs = performance.now()
     if (dialled.ok) {
       this.cpuBudget?.add(dialled.stream)
@@ -282,7 +341,8 @@ export class UpstreamDialer {
     this.#cause = undefined
     if (dialled.reason === 'identity') this.#dials.identity.count += 1
     else this.#dials.failed.count += 1
-    this.#owner.failed(endpoint, dialled.reason === 'timeout', dialled.cause ?? dialled.reason)
+    if (this.#owner.limits.instances && dialled.wasConnected) this.#owner.failedBehindGateway(endpoint, dialled)
+    else this.#owner.failed(endpoint, dialled.reason === 'timeout', dialled.cause ?? dialled.reason)
     return dialled
   }
 
@@ -298,8 +358,13 @@ export class UpstreamDialer {
   reached(endpoint: Endpoint, socket: Socket): void {
     this.#refusedSinceMs = undefined
     if (alpnOf(socket) !== tcpMuxProtocol) this.#dials.ok.count += 1
-    this.#owner.outlier.reached(addressOf(endpoint))
+    this.#owner.limits.reached(endpoint)
   }
+}
+
+/** Adds the key of a chosen instance to the offered protocols. A server must not select the key, so another protocol always precedes it. */
+function withInstance(alpn: readonly string[], { keyed }: Endpoint): readonly string[] {
+  return keyed ? [...(alpn.length > 0 ? alpn : [plainTcpProtocol]), instanceProtocol(keyed.instance.id)] : alpn
 }
 
 export function alpnOf(socket: Socket): string {

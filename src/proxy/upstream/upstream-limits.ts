@@ -3,44 +3,46 @@ import { hostPort } from '../../lib/net/address.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Circuit } from '../../mesh/balance/circuit.ts'
 import { Outlier, type EjectionCause } from '../../mesh/balance/outlier.ts'
+import { PeerInstances } from '../../mesh/balance/peer-instances.ts'
+import { Silence } from '../../mesh/balance/silence.ts'
+import { avoidanceCauses } from '../../mesh/records/avoidance.ts'
 import type { AttemptConnection, UpstreamShare } from '../../mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../mesh/balance/retry-budget.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
+import { limitFields } from '../http1/limit-mark.ts'
 import { resetText } from '../http1/writer.ts'
 import type { CircuitLimit, ProxyMetrics, RetryOutcome, Tally } from '../telemetry/metrics.ts'
 import { EndpointLog } from './endpoint-log.ts'
 
 /**
  * Minimum number of multiplexed connections to a gateway. Several are needed because the gateway pins each connection to one instance, and
- * the importing proxy cannot choose the instance.
+ * because small requests should not wait behind a transfer.
  */
 export const minGatewayConnections = 4
 
 /** The failure when a circuit breaker threshold is exceeded. Envoy has the same name for it (response flag UO). */
 export const overflow: ConnectFailure = { reset: 'overflow' }
 /** The response to a request that exceeds the limit on concurrent requests. */
-export const tooMany: Refused = { ok: false, status: 503, body: resetText(overflow.reset), reason: 'overflow' }
+export const tooMany: Refused = { ok: false, status: 503, body: resetText(overflow.reset), reason: 'overflow', headers: [...limitFields] }
 
 const circuitFields = { connections: 'maxConnections', pending: 'maxPendingRequests', requests: 'maxConcurrentRequests' } as const
-
-const ejectionWords: Readonly<Record<EjectionCause, string>> = {
-  unreachable: 'no connection can be opened',
-  'app-unreached': 'a sidecar there cannot reach its app',
-  responses: 'consecutive requests got a server error or no response',
-}
 
 export class UpstreamLimits implements UpstreamShare {
   readonly circuit: Circuit
   readonly budget: RetryBudget
   readonly outlier: Outlier
+  /** Set while the proxy chooses among the instances behind a peer's gateways. `outlier` then ejects only gateways. */
+  instances: PeerInstances | undefined
   readonly retries: Readonly<Record<RetryOutcome, Tally>>
   readonly #overflows: Readonly<Record<CircuitLimit, Tally>>
   readonly #ejections: Readonly<Record<EjectionCause, Tally>>
   readonly #log: EndpointLog
   readonly #report: ProxyMetrics['limits']
+  /** By the ID of an endpoint, or the key of a peer's instance. */
+  readonly #silences = new Map<string, Silence>()
   #plan: UpstreamPlan
 
   constructor(plan: UpstreamPlan, metrics: ProxyMetrics, logger: Logger | undefined) {
@@ -79,6 +81,16 @@ export class UpstreamLimits implements UpstreamShare {
     this.budget.update(plan.retry)
     this.outlier.update(plan.outlier, new Set(plan.endpoints.map(addressOf)))
     for (const endpoint of plan.endpoints) if (!endpoint.healthy) this.outlier.down(addressOf(endpoint))
+    if (plan.keyed) (this.instances ??= new PeerInstances()).update(plan.keyed, plan.outlier)
+    else this.instances = undefined
+    if (this.#silences.size === 0) return
+    const ids = new Set([...plan.endpoints, ...(this.instances?.endpoints ?? [])].map(({ id }) => id))
+    for (const id of this.#silences.keys()) if (!ids.has(id)) this.#silences.delete(id)
+  }
+
+  /** The number of ejected endpoints, and of ejected instances behind them. */
+  get ejected(): number {
+    return this.outlier.ejected + (this.instances?.outlier.ejected ?? 0)
   }
 
   over(limit: CircuitLimit): ConnectFailure {
@@ -92,6 +104,35 @@ export class UpstreamLimits implements UpstreamShare {
     if (this.outlier.failed(addressOf(endpoint), timedOut)) this.#ejected(endpoint, 'unreachable', detail)
   }
 
+  /** Records that a gateway has accepted a connection, which then did not reach the instance. */
+  instanceFailed(instance: Endpoint, timedOut: boolean, detail: string): void {
+    if (this.instances?.outlier.failed(addressOf(instance), timedOut)) this.#ejectedInstance(instance, 'unreachable', detail)
+  }
+
+  /** Records that a connection was opened. */
+  reached(endpoint: Endpoint): void {
+    const { outlier, instances } = this
+    // The connections to instances may have failed only because the path through the gateway was broken.
+    const cleared = outlier.doubts(endpoint) ? instances?.endpoints : endpoint.keyed && [endpoint.keyed.instance]
+    for (const instance of cleared ?? []) instances?.outlier.reached(addressOf(instance))
+    outlier.reached(addressOf(endpoint))
+  }
+
+  /** Records that a response has begun, whatever its status. */
+  responded(endpoint: Endpoint, nowMs: number): void {
+    this.#silenceOf(endpoint).responded(nowMs)
+  }
+
+  /** Records that a caller has given up on a request without a response. That counts as an error if the instance answers nothing. */
+  abandoned(endpoint: Endpoint, connection: AttemptConnection | undefined, begunMs: number, nowMs: number): void {
+    if (this.#silenceOf(endpoint).abandoned(begunMs, nowMs)) this.erred(endpoint, connection)
+  }
+
+  answered(endpoint: Endpoint): void {
+    this.outlier.answered(endpoint)
+    if (endpoint.keyed) this.instances?.outlier.answered(endpoint.keyed.instance)
+  }
+
   stalled(endpoint: Endpoint): void {
     this.#log.warn(
       { upstream: this.#plan.name, endpoint: addressOf(endpoint), cause: 'silent' },
@@ -101,9 +142,15 @@ export class UpstreamLimits implements UpstreamShare {
 
   /**
    * Records that a sidecar could not reach its app. Behind a peer's gateway there may be several instances, each on different connections.
-   * In that case only the first report of each connection counts, and the gateway is ejected after as many reports as there are instances.
+   * Unless the connection has a key, only its first report then counts, and the gateway is ejected after as many reports as there are
+   * instances.
    */
   unreached(endpoint: Endpoint, isFirstReport: boolean): void {
+    const instance = endpoint.keyed?.instance
+    if (instance) {
+      if (this.instances?.outlier.unreached(addressOf(instance), 1)) this.#ejectedInstance(instance, 'app-unreached')
+      return
+    }
     const { resource, instances = 1 } = this.#plan
     const reports = !isBehindGateways(resource) || instances < 2 ? 1 : Math.max(minGatewayConnections, instances)
     if (reports > 1 && !isFirstReport) return
@@ -111,24 +158,41 @@ export class UpstreamLimits implements UpstreamShare {
   }
 
   /**
-   * Records a server error for outlier detection. The instances of a peer are not endpoints here, so the gateway connection that leads to
-   * an instance is ejected in its place.
+   * Records a server error for outlier detection. If a gateway has chosen the instance, the connection that leads to it is ejected in its
+   * place.
    */
   erred(endpoint: Endpoint, connection: AttemptConnection | undefined): void {
     const { outlier, instances = 1 } = this.#plan
-    const ejectsConnection = instances > 1 && connection?.erred(outlier, instances) === true
+    const instance = endpoint.keyed?.instance
+    if (instance && this.instances?.outlier.erred(instance)) this.#ejectedInstance(instance, 'responses')
+    const ejectsConnection = !instance && instances > 1 && connection?.erred(outlier, instances) === true
     if (this.outlier.erred(endpoint)) this.#ejected(endpoint, 'responses')
     else if (ejectsConnection) this.#ejected(endpoint, 'responses', undefined, 'an instance behind the gateway')
   }
 
+  #silenceOf(endpoint: Endpoint): Silence {
+    const { id } = endpoint.keyed?.instance ?? endpoint
+    let silence = this.#silences.get(id)
+    if (silence === undefined) this.#silences.set(id, (silence = new Silence()))
+    return silence
+  }
+
+  #ejectedInstance({ id }: Endpoint, cause: EjectionCause, detail?: string): void {
+    this.#logEjection('the instance', id, cause, detail)
+  }
+
   #ejected({ address, port }: Endpoint, cause: EjectionCause, detail?: string, what?: string): void {
-    this.#ejections[cause].count += 1
-    const { name, resource, behind } = this.#plan
-    const endpoint = hostPort(address, port)
+    const { resource, behind } = this.#plan
     const subject =
       what ??
       (behind ? 'the route through the local gateway' : isBehindGateways(resource) ? 'the route through the gateway' : 'the endpoint')
-    const text = `ejected ${subject} ${endpoint} for ${shown(resource)}: ${ejectionWords[cause]}${detail ? ` (${detail})` : ''}`
+    this.#logEjection(subject, hostPort(address, port), cause, detail)
+  }
+
+  #logEjection(subject: string, endpoint: string, cause: EjectionCause, detail: string | undefined): void {
+    this.#ejections[cause].count += 1
+    const { name, resource } = this.#plan
+    const text = `ejected ${subject} ${endpoint} for ${shown(resource)}: ${avoidanceCauses[cause]}${detail ? ` (${detail})` : ''}`
     this.#log.warn({ upstream: name, endpoint, cause, detail }, `${text}; calls prefer the other endpoints, if there are any`)
   }
 }

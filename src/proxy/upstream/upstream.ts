@@ -5,17 +5,18 @@
  */
 import type { Socket } from 'node:net'
 import { ChurnMap } from '../../lib/collections/churn.ts'
-import type { Dialed } from '../../lib/dial/connect.ts'
+import type { Dialed, DialFailure } from '../../lib/dial/connect.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
 import { Redeal } from '../../mesh/balance/redeal.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
+import { shown } from '../../mesh/names/service-name.ts'
+import { addressOf, isBehindGateways, names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import type { TlsTarget } from './dial.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'
-import type { ProxyMetrics } from '../telemetry/metrics.ts'
+import type { Avoided, ProxyMetrics, ServedTallies } from '../telemetry/metrics.ts'
 import { linkLimits } from '../link/timing.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { headStartMs } from './dial-race.ts'
@@ -61,7 +62,7 @@ const gatewayTimers = new TimerWheel(undefined, 250)
 export class Upstream {
   readonly limits: UpstreamLimits
   readonly #dialer: UpstreamDialer
-  /** Decides which connections to a peer's gateways are replaced because there are more instances behind them. */
+  /** Decides which connections are replaced because there are more instances behind gateways that choose among them. */
   readonly #redeal = new Redeal()
   /** Exactly one of these three pools exists, depending on the protocol. */
   readonly #http1: ConnectionPool<UpstreamStream, Socket> | undefined
@@ -69,7 +70,11 @@ export class Upstream {
   readonly #tcp: ConnectionPool<TcpLease, Socket> | undefined
   readonly #siblings = new SiblingConnections()
   readonly #probes: Probes
+  /** Probes the instances of a peer that have refused a connection. It is replaced together with `limits.instances`. */
+  #instanceProbes: Probes | undefined
   readonly #gauges: ProxyMetrics['gauges']
+  readonly #metrics: ProxyMetrics
+  #served: ServedTallies | undefined
   /** Open TCP tunnels. They are tracked here because the pool does not know the tunnels that have a connection of their own. */
   readonly #tunnels = new ChurnMap<TunnelEnd, (verdict: Verdict) => void>()
   #plan: UpstreamPlan
@@ -89,7 +94,8 @@ export class Upstream {
     this.limits = new UpstreamLimits(plan, metrics, logger)
     const { outlier } = this.limits
     this.#dialer = new UpstreamDialer(plan, identity, parts, {
-      outlier,
+      limits: this.limits,
+      failedBehindGateway: (endpoint, failure) => this.#failedBehindGateway(endpoint, failure),
       failed: (endpoint, timedOut, detail) => this.#failed(endpoint, timedOut, detail),
       awaitReturn: () => this.#awaitReturn(),
       isQuiet: () => this.#pool.isQuiet,
@@ -97,8 +103,10 @@ export class Upstream {
         this.#beginPooled() ? this.#keep(this.#countPooled(late).stream, late.endpoint, late.target) : late.stream.destroy(),
     })
     this.#probes = new Probes(outlier, address => this.#probe(address))
-    metrics.gauges.ejected.set(name, () => outlier.ejected)
+    metrics.gauges.ejected.set(name, () => this.limits.ejected)
+    metrics.gauges.avoided.set(this, () => this.#ejectedInstances())
     this.#gauges = metrics.gauges
+    this.#metrics = metrics
     this.#showTier()
     const [limits, timers] = isBehindGateways(plan.resource) ? [gatewayPoolLimits, gatewayTimers] : [{}, sharedTimers]
     const outageToleranceMs = () => parts.outageToleranceMs?.() ?? (this.#isLocalTcp ? linkLimits.localTcpToleranceMs : undefined)
@@ -122,12 +130,34 @@ export class Upstream {
       })
     }
     this.#pool.setKey(this.#dialer.key)
-    this.#pool.setMinConnections(this.#dialer.gateways?.minConnections ?? 1)
-    this.#redeal.update(plan.instances)
+    this.#followInstances()
   }
 
   get plan(): UpstreamPlan {
     return this.#plan
+  }
+
+  /** Counts the calls that a peer serves; undefined for a service of this cluster. */
+  get served(): ServedTallies | undefined {
+    const { name, resource } = this.#plan
+    return resource.peer === '' ? undefined : (this.#served ??= this.#metrics.served(names.dialledOf(name), resource))
+  }
+
+  /** Lists the ejected instances while others get the calls. Gateways are no instances, and a target without any has no calls to move. */
+  #ejectedInstances(): Avoided[] {
+    const { name, resource } = this.#plan
+    const { outlier, instances } = this.limits
+    const detector = isBehindGateways(resource) ? instances?.outlier : outlier
+    if (!detector?.hasFaults || !this.reaches) return []
+    const { service, peer, partition } = resource
+    return detector.ejections.map(({ address, cause, nextTrialMs }) => ({
+      upstream: names.dialledOf(name),
+      target: { service, peer, partition },
+      name: shown(resource),
+      endpoint: instances?.endpoints.find(each => addressOf(each) === address)?.id ?? address,
+      cause,
+      nextTrialMs,
+    }))
   }
 
   get unreachedCause(): Cause {
@@ -149,8 +179,9 @@ export class Upstream {
   /** Applies a new plan or leaf certificate. */
   update(plan: UpstreamPlan, identity: ProxyIdentity): void {
     const { key } = this.#dialer
-    this.#dialer.update(plan, identity)
     const samePlan = plan === this.#plan
+    if (!samePlan) this.limits.update(plan)
+    this.#dialer.update(plan, identity)
     const hasLostGateway = this.#plan.behind?.some(each => plan.behind?.includes(each) === false) === true
     if (hasLostGateway || hasNewRestart(this.#plan.restarts, plan.restarts)) this.#leaveGateway()
     if (!samePlan) this.#wereLost = this.#plan.endpoints.filter(each => each.isLost).map(addressOf)
@@ -158,14 +189,23 @@ export class Upstream {
     if (key !== this.#dialer.key) this.#pool.setKey(this.#dialer.key)
     if (samePlan) return
     this.#addresses = undefined
-    this.limits.update(plan)
     this.#showTier()
-    this.#pool.setMinConnections(this.#dialer.gateways?.minConnections ?? 1)
-    this.#redeal.update(plan.instances)
+    this.#followInstances()
     this.#pool.update((socket, endpoint) => this.verdict(socket, endpoint))
     for (const [{ stream, endpoint }, apply] of this.#tunnels) apply(this.verdict(stream, endpoint))
     // The limits may be higher now.
     this.#pool.dialForWaiting()
+  }
+
+  #followInstances(): void {
+    const { instances } = this.limits
+    this.#pool.setMinConnections(this.#dialer.gateways?.minConnections ?? 1)
+    this.#redeal.update(instances ? undefined : this.#plan.instances)
+    if (instances) this.#instanceProbes ??= new Probes(instances.outlier, address => this.#probeInstance(address))
+    else {
+      this.#instanceProbes?.close()
+      this.#instanceProbes = undefined
+    }
   }
 
   /**
@@ -200,12 +240,13 @@ export class Upstream {
   retire(identity: ProxyIdentity, rootPems: readonly string[]): void {
     if (this.#isRetired && rootPems === this.#plan.rootPems) return
     this.#releaseGauges()
-    this.update({ ...this.#plan, rootPems, endpoints: [], picker: new RoundRobin([]) }, identity)
+    this.update({ ...this.#plan, rootPems, endpoints: [], keyed: undefined, picker: new RoundRobin([]) }, identity)
   }
 
   /** True unless every endpoint, or its app, is known to be unreachable. */
   get reaches(): boolean {
-    return this.#plan.picker.size > 0 && this.limits.outlier.reaches(this.#plan.endpoints)
+    const { outlier, instances } = this.limits
+    return this.#plan.picker.size > 0 && outlier.reaches(this.#plan.endpoints) && instances?.reaches !== false
   }
 
   /**
@@ -240,8 +281,11 @@ export class Upstream {
     let { lease } = taken
     if (lease === undefined) {
       const opened = await this.#dialer.dial(taken.first, hash)
-      if (!opened.ok || alpnOf(opened.stream) !== tcpMuxProtocol) return this.#count(opened)
-      lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
+      if (opened.ok && alpnOf(opened.stream) === tcpMuxProtocol) lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
+      else {
+        if (!opened.ok && this.#pool.mayUseAnyInstance(opened.failure)) ({ lease } = await this.#takeStream(undefined))
+        if (lease === undefined) return this.#count(opened)
+      }
     }
     if (lease !== undefined) this.#dialer.countStream()
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
@@ -252,7 +296,7 @@ export class Upstream {
     const dialer = this.#dialer
     const tried = new Set<string>()
     while (dialer.multiplexesTcp() && tried.size < maxStreamAttempts) {
-      const first = dialer.pick(tried, hash)
+      const first = this.#pickForTunnel(tried, hash)
       const take = () => first && this.#tcp!.takeForTunnel(first, this.#isLocalTcp ? 1 : (this.#plan.instances ?? 1))
       let lease = take()
       if (lease === undefined && dialer.cpuBudget) {
@@ -274,14 +318,22 @@ export class Upstream {
       tried.add(addressOf(lease.endpoint))
     }
     await dialer.cpuBudget?.awaitTurn()
-    return {}
+    return { first: this.limits.instances && dialer.pick(tried, hash) }
+  }
+
+  #pickForTunnel(tried: ReadonlySet<string>, hash: number | undefined): Endpoint | undefined {
+    if (hash !== undefined) return this.#dialer.pick(tried, hash)
+    const picked = this.#pool.instanceOfRun() ?? this.#dialer.pick(tried, hash)
+    return picked && this.#pool.preferOpen(picked)
   }
 
   /** `hasSuccessor`: a new upstream with the same name has taken over the gauges, so they must not be removed. */
   close({ hasSuccessor = false } = {}): void {
     this.#probes.close()
+    this.#instanceProbes?.close()
     for (const apply of this.#tunnels.values()) apply('close')
     this.#pool.close()
+    this.#gauges.avoided.delete(this)
     if (!hasSuccessor) this.#releaseGauges()
   }
 
@@ -347,11 +399,12 @@ export class Upstream {
 
   /**
    * Opens a connection to this endpoint in addition to existing ones. A failure does not count against the endpoint, which is known to be
-   * reachable.
+   * reachable, but against a chosen instance behind it.
    */
   async #dialExtra(endpoint: Endpoint): Promise<Opened<Socket>> {
     const target = this.#dialer.target
     const dialled = this.#countPooled(await this.#dialer.connect(endpoint, target))
+    if (!dialled.ok && endpoint.keyed && dialled.wasConnected) this.#ejectInstance(endpoint.keyed.instance, dialled)
     if (!dialled.ok) return { ok: false, failure: { reset: dialled.reset } }
     const { stream } = dialled
     if (!this.#canPool(stream) || (target !== this.#dialer.target && !this.#dialer.accepts(stream))) {
@@ -385,6 +438,36 @@ export class Upstream {
     const target = this.#dialer.target
     const dialled = this.#countPooled(await this.#dialer.reach(endpoint, target))
     if (dialled.ok) this.#keep(dialled.stream, endpoint, target)
+  }
+
+  /** Like `#probe`, for an instance of a peer. Its ejection is forgotten if no probe is possible or worthwhile. */
+  async #probeInstance(address: string): Promise<void> {
+    const { instances } = this.limits
+    const instance = instances?.endpoints.find(each => addressOf(each) === address)
+    const endpoint = instance && this.#dialer.routeTo(instance)
+    if (endpoint === undefined || this.#dialer.isIdle() || !this.#beginPooled()) return instances?.outlier.reached(address)
+    const target = this.#dialer.target
+    const dialled = this.#countPooled(await this.#dialer.connect(endpoint, target))
+    if (!dialled.ok) return this.#ejectInstance(instance!, dialled)
+    this.#dialer.reached(endpoint, dialled.stream)
+    this.#keep(dialled.stream, endpoint, target)
+  }
+
+  /** Handles a connection that a gateway has accepted, and that reached no instance. A gateway with a working connection is not ejected. */
+  #failedBehindGateway(endpoint: Endpoint, failure: DialFailure): void {
+    const timedOut = failure.reason === 'timeout'
+    if (endpoint.keyed) this.#ejectInstance(endpoint.keyed.instance, failure)
+    // After a timeout, the network may be down behind a local gateway, or the gateway may hang.
+    if ((timedOut || !endpoint.keyed) && !this.#pool.responds(other => addressOf(other) === addressOf(endpoint)))
+      this.#failed(endpoint, timedOut, failure.cause ?? failure.reason)
+  }
+
+  /** An instance with a working connection is not ejected, because a limit on connections may have refused the new one. */
+  #ejectInstance(instance: Endpoint, { reason, cause = reason }: DialFailure): void {
+    if (this.#pool.responds(({ keyed }) => keyed?.instance.id === instance.id))
+      return this.limits.instances?.outlier.reached(addressOf(instance))
+    this.limits.instanceFailed(instance, reason === 'timeout', cause)
+    this.#instanceProbes?.schedule(this.#plan.resource.connectTimeoutMs)
   }
 
   /** Keeps a connection that was opened for no request. */

@@ -3,6 +3,7 @@
  * call.
  */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
+import { avoidanceText } from '../../mesh/records/avoidance.ts'
 import type { Neighbour, TopologyView } from '../../wire/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { useView } from '../live/views.ts'
@@ -168,10 +169,13 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
       {Boolean(other.exits?.length) && <span class="hint">Through the terminating gateway {other.exits!.join(', ')}</span>}
       {other.targets.length > 0 && <span class="hint">Routed to {other.targets.join(', ')}</span>}
       {measured.map(each => (
-        <span class="line">
-          {other.targets.length > 0 && <span class="hint">All calls to {nameText(nameOf(each))}</span>}
-          <RatesLine rates={each} />
-        </span>
+        <>
+          <span class="line">
+            {(other.targets.length > 0 || each.ServedBy) && <span class="hint">All calls to {nameText(nameOf(each))}</span>}
+            <RatesLine rates={each} />
+          </span>
+          <Destinations {...each} />
+        </>
       ))}
       {denied > 0 && <span class="rates tinted bad">{rate(denied)} denied</span>}
       <span class="line links">
@@ -191,6 +195,26 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
           </button>
         )}
       </span>
+    </>
+  )
+}
+
+/** Shows the peers that have served an upstream's calls, and the targets and instances that those calls avoid. */
+function Destinations({ ServedBy = [], Avoided = [] }: Rates) {
+  return (
+    <>
+      {ServedBy.map(each => (
+        <span class="line">
+          <span class="hint">Served by {nameText({ service: each.Service, peer: each.Peer })}</span>
+          <RatesLine rates={each} />
+        </span>
+      ))}
+      {Avoided.map(({ Target, Endpoint, Cause, NextTrialSeconds }) => (
+        <span class="hint tinted warn">
+          {Endpoint === undefined ? `Left ${Target}` : `Ejected ${Endpoint || 'an instance'} of ${Target}`}:{' '}
+          {avoidanceText(Cause, NextTrialSeconds)}
+        </span>
+      ))}
     </>
   )
 }

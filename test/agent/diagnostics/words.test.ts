@@ -27,7 +27,7 @@ function planOf(endpoints: Endpoints, more: Partial<UpstreamResource> = {}): Ups
   ] as Resource[]
   const plan = (compile(new Map(resources.map(each => [resourceKey(each), each]))) as SidecarPlan).upstreams.get('api')!
   const picker = { size: endpoints.endpoints.length, pick: () => endpoints.endpoints[0] }
-  return { ...plan, ...endpoints, picker, problem: undefined }
+  return { ...plan, ...endpoints, keyed: undefined, picker, problem: undefined }
 }
 
 function rowsOf(service: string, kind: 'sidecar' | 'mesh-gateway', given: Partial<UpstreamCounts>): ServiceRows {
@@ -35,7 +35,7 @@ function rowsOf(service: string, kind: 'sidecar' | 'mesh-gateway', given: Partia
   const counts = { service: 'api', peer: 'west', ...none, ...given }
   const [sum, targets, idle] = [new RateSum(), new TargetSum(), new RateSum()]
   sum.add(counts, { windowMs: 11_000, boundsMs: [] })
-  targets.add(counts, 11_000)
+  targets.add(counts, { windowMs: 11_000, boundsMs: [] })
   const upstreams = [{ service: 'api', peer: 'west', ...sum.rates }]
   const proxies = { proxies: 1, proxiesUp: 1, proxiesReporting: 1, certificateSeconds: null }
   const flags = { isRefused: false, isAgentLost: false, isAppDown: false }

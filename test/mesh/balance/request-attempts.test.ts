@@ -2,7 +2,6 @@
 import t from 'tap'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
 import { defaultCircuitLimits, RetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
-import { Outlier } from '../../../src/mesh/balance/outlier.ts'
 import {
   attemptLimits,
   RequestAttempts,
@@ -21,7 +20,7 @@ function upstream(more: Partial<RetryLimits> = {}) {
   const share: UpstreamShare = {
     circuit: new Circuit(defaultCircuitLimits),
     budget: new RetryBudget(retry),
-    outlier: new Outlier(),
+    answered: () => {},
     retries: { ok: { count: 0 }, failed: { count: 0 }, 'over-budget': { count: 0 } },
     plan: { picker: new RoundRobin([endpoint]), retry },
     unreached: () => {},

@@ -85,7 +85,10 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
       ...cells(each, rate(each.denied)).map(cell => (each.proxiesReporting === 0 ? '-' : cell)),
       certificate(each.certificateSeconds),
     ],
-    ...sorted(each.upstreams, sort === 'problems' ? 'name' : sort).map(to => [` -> ${shown(to)}`, '', ...cells(to, '')]),
+    ...sorted(each.upstreams, sort === 'problems' ? 'name' : sort).flatMap(to => [
+      [` -> ${shown(to)}`, '', ...cells(to, '')],
+      ...(to.servedBy ?? []).map(by => [`    at ${shown(by)}`, '', ...cells(by, '')]),
+    ]),
   ])
   const lines = columns(['SERVICE', 'UP', 'REQ/S', 'ERR', 'DENY/S', 'CONN/S', 'P50', 'P90', 'P99', 'CERT'], rows, width)
   if (omitted.services > 0) lines.push({ text: `and ${omitted.services} more: name services, or raise --limit` })

@@ -47,8 +47,8 @@ function limited(lines: string[]): string[] {
     : [...lines.slice(0, maxListed), `and ${lines.length - maxListed} more; use --format json to see all`]
 }
 
-function endpointLine({ address, port, id, healthy, health }: WhyEndpoint): string {
-  return `${address}:${port} ${healthy ? 'healthy' : 'DOWN'} (${id.split('@')[0]}${health === '' ? '' : `: ${health}`})`
+function endpointLine({ address, port, id, healthy, health, key }: WhyEndpoint): string {
+  return `${address}:${port} ${healthy ? 'healthy' : 'DOWN'} (${id.split('@')[0]}${health === '' ? '' : `: ${health}`})${key ? ` key ${key}` : ''}`
 }
 
 function ruleLines({ rule, entry, index, precedence, decides, why, permissions = [] }: WhyRule): string[] {

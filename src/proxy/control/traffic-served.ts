@@ -1,0 +1,57 @@
+/** Samples the calls that peers have served, whichever name the app dialled, and the targets and instances that calls avoid. */
+import { names } from '../../mesh/snapshot/snapshot.ts'
+import { reportLimits, type Counts, type UpstreamCounts } from '../../wire/traffic-report.ts'
+import type { Avoided, ProxyMetrics, ServedTallies } from '../telemetry/metrics.ts'
+import { namesOf, shortened } from './traffic-targets.ts'
+
+/** `answered` is the number of TCP connections that got a response. */
+export type ServedSample = Map<ServedTallies, Counts & { answered: number }>
+
+export function sampleServed(metrics: ProxyMetrics): ServedSample {
+  const sample: ServedSample = new Map()
+  for (const served of metrics.allServed()) {
+    const [none, , , , clientErrors, serverErrors] = served.byClass
+    sample.set(served, {
+      requests: served.byClass.reduce((sum, { count }) => sum + count, 0),
+      errors: none.count + serverErrors.count,
+      clientErrors: clientErrors.count,
+      connections: served.connections.count,
+      failedConnections: served.failedConnections.count,
+      buckets: Array.from(served.buckets),
+      answered: served.answered,
+    })
+  }
+  return sample
+}
+
+/** Returns what peers served between two samples, by the upstreams that name no peer. `difference` subtracts two counts. */
+export function servedBetween(
+  before: ServedSample,
+  after: ServedSample,
+  difference: (after: Counts, before: Counts | undefined) => Counts,
+): Map<string, NonNullable<UpstreamCounts['servedBy']>> {
+  const byUpstream = new Map<string, NonNullable<UpstreamCounts['servedBy']>>()
+  for (const [served, total] of after) {
+    if (names.parse(served.upstream).peer !== '') continue
+    const counts = difference(total, before.get(served))
+    if (counts.requests + counts.connections + counts.failedConnections === 0) continue
+    const all = [...(byUpstream.get(served.upstream) ?? []), { ...namesOf(names.of(served.target)), ...counts }]
+    byUpstream.set(
+      served.upstream,
+      all.sort((a, b) => b.requests + b.connections - a.requests - a.connections).slice(0, reportLimits.served),
+    )
+  }
+  return byUpstream
+}
+
+/** Returns what the calls to an upstream avoid, left targets first. */
+export function avoidedBy(upstream: string, all: readonly Avoided[]): Pick<UpstreamCounts, 'avoided'> {
+  const avoided = all
+    .filter(each => each.upstream === upstream)
+    .sort((a, b) => Number(a.endpoint !== undefined) - Number(b.endpoint !== undefined))
+    .slice(0, reportLimits.targets)
+    .map(({ target, name, endpoint, cause, nextTrialMs }) =>
+      Object.assign(namesOf(names.of(target)), { name: shortened(name), endpoint: endpoint && shortened(endpoint), cause, nextTrialMs }),
+    )
+  return avoided.length === 0 ? {} : { avoided }
+}

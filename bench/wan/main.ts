@@ -1,8 +1,7 @@
 /** Measures calls between clusters over emulated WAN links, beside plain TCP and Envoy. Prints Markdown; progress goes to standard error. */
-import { existsSync } from 'node:fs'
-import { join, resolve } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
-import { Command, InvalidArgumentError, Option } from 'commander'
+import { Command, Option } from 'commander'
+import { build, invalid, listOf } from '../flags.ts'
 import { findEnvoy, versionOf } from '../machine/programs.ts'
 import { protocols, type Protocol } from './client.ts'
 import { fairness } from './fairness.ts'
@@ -25,13 +24,7 @@ const stages: Record<string, Part>[] = [
 ]
 const partNames = stages.flatMap(stage => Object.keys(stage))
 
-function invalid(advice: string): never {
-  throw new InvalidArgumentError(advice)
-}
-const listOf = (known: readonly string[]) => (text: string) =>
-  text.split(',').map(word => (known.includes(word) ? word : invalid(`Choose from ${known.join(', ')}.`)))
 const positive = (text: string) => (Number(text) > 0 ? Number(text) : invalid('Give a number above 0.'))
-const build = (text: string) => (existsSync(join(text, 'bin/isthmus.js')) ? resolve(text) : invalid('It has no bin/isthmus.js.'))
 
 function shape(text: string): Shape {
   const [, rtt, rate, loss = 0] =

@@ -103,6 +103,15 @@ export class Site {
     return readFileSync(this.#logPath(name), 'utf8')
   }
 
+  /** Kills one program, if it runs, and waits until its ports are free. */
+  async kill(name: string): Promise<void> {
+    const pid = this.pids.get(name)
+    if (pid === undefined) return
+    this.pids.delete(name)
+    process.kill(pid, 'SIGKILL')
+    while (existsSync(`/proc/${pid}`)) await delay(10)
+  }
+
   stop(): void {
     for (const pid of this.pids.values()) process.kill(pid, 'SIGKILL')
     this.pids.clear()

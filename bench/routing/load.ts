@@ -1,0 +1,68 @@
+/** The caller's app: it begins 50 calls per second, whatever became of the earlier ones, and gives up on each after 2 s. */
+import { connect } from 'node:net'
+import { text } from 'node:stream/consumers'
+import { setTimeout as delay } from 'node:timers/promises'
+import { Client, credentials, Metadata } from '@grpc/grpc-js'
+import { call } from '../../test/support/processes.ts'
+import { whoMethod, type Protocol } from './protocols.ts'
+
+export const callsPerSecond = 50
+export const users = 23
+const timeoutMs = 2000
+
+export interface Call {
+  user: string
+  /** The instance that has served the call; undefined if the call has failed. */
+  instance: string | undefined
+  ms: number
+}
+
+interface Caller {
+  call(user: string): Promise<string | undefined>
+  close?(): void
+}
+
+const callers: Record<Protocol, (host: string, port: number) => Caller> = {
+  http: (host, port) => ({
+    async call(user) {
+      const response = await call(port, '/', { host, timeoutMs, headers: { 'x-user': user } })
+      return response.status === 200 ? response.text : undefined
+    },
+  }),
+  grpc(host, port) {
+    const client = new Client(`${host}:${port}`, credentials.createInsecure(), { 'grpc.use_local_subchannel_pool': 1 })
+    const { path, requestSerialize, responseDeserialize } = whoMethod
+    return {
+      call: user =>
+        new Promise(resolve => {
+          const metadata = Metadata.fromHttp2Headers({ 'x-user': user })
+          const options = { deadline: Date.now() + timeoutMs }
+          client.makeUnaryRequest(path, requestSerialize, responseDeserialize, '', metadata, options, (_, name) => resolve(name))
+        }),
+      close: () => client.close(),
+    }
+  },
+  tcp: (host, port) => ({
+    async call(user) {
+      const socket = connect({ host, port, signal: AbortSignal.timeout(timeoutMs) })
+      socket.write(user)
+      return (await text(socket)) || undefined
+    },
+  }),
+}
+
+/** Returns the calls in the order in which they began. */
+export async function load(protocol: Protocol, host: string, port: number, count: number): Promise<Call[]> {
+  const caller = callers[protocol](host, port)
+  const timed = async (user: string): Promise<Call> => {
+    const beganMs = performance.now()
+    const instance = await caller.call(user).catch(() => undefined)
+    return { user, instance, ms: performance.now() - beganMs }
+  }
+  const calls: Promise<Call>[] = []
+  for (let i = 0; i < count; i += 1) {
+    calls.push(timed(`user-${i % users}`))
+    await delay(1000 / callsPerSecond)
+  }
+  return Promise.all(calls).finally(() => caller.close?.())
+}

@@ -1,0 +1,22 @@
+/** What the apps and the caller of the routing lab agree on. An app responds with the name of its instance. */
+import type { MethodDefinition } from '@grpc/grpc-js'
+
+export type Protocol = 'http' | 'grpc' | 'tcp'
+
+/** An instance without a fault responds at once. `errors` is HTTP's 503 or gRPC's UNAVAILABLE. */
+export type Fault = 'slow' | 'hangs' | 'errors'
+export const slowMs = 600
+
+/** The apps of a cluster accept their faults at this port. NAT forwards it. */
+export const controlPort = 9400
+export const appPort = (index: number) => 8100 + index
+
+export const whoMethod: MethodDefinition<string, string> = {
+  path: '/lab.Api/Who',
+  requestStream: false,
+  responseStream: false,
+  requestSerialize: text => Buffer.from(text),
+  requestDeserialize: String,
+  responseSerialize: text => Buffer.from(text),
+  responseDeserialize: String,
+}

@@ -37,7 +37,7 @@ const callers: Record<Protocol, (host: string, port: number) => Caller> = {
         new Promise(resolve => {
           const metadata = Metadata.fromHttp2Headers({ 'x-user': user })
           const options = { deadline: Date.now() + timeoutMs }
-          client.makeUnaryRequest(path, requestSerialize, responseDeserialize, '', metadata, options, (_, name) => resolve(name))
+          client.makeUnaryRequest(path, requestSerialize, responseDeserialize, user, metadata, options, (_, name) => resolve(name))
         }),
       close: () => client.close(),
     }

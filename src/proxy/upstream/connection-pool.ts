@@ -554,6 +554,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       isUnused &&= address.isUnused
     }
     if (gateways !== undefined) this.#leaveSilentGateways()
+    if (gateways?.instances !== undefined) this.#leaveSlowDials()
     const needsPath = (this.#needsPath = this.#dialer.fenceSilent?.() === true)
     if (gateways !== undefined) this.setMinConnections(gateways.minConnections)
     const hasRequests = warm.size > 0 && this.busyCount > 0
@@ -567,6 +568,15 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       if (address.takeRewarm(nowMs, use) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
+  }
+
+  /** Serves the requests without a hash that still wait for a connection to their instance, if another instance has one by now. */
+  #leaveSlowDials(): void {
+    for (const waiter of this.#line) {
+      if (waiter.endpoint.keyed === undefined || waiter.attempts.hash !== undefined) continue
+      const connection = this.#addressOf(this.preferOpen(waiter.endpoint)).choose(false)
+      if (connection?.rank === 0) this.#serve(waiter, connection)
+    }
   }
 
   /** Serves the requests that wait for a gateway without a responding connection through another one, if the load balancer now picks that. */

@@ -28,5 +28,7 @@ export function substituteFor<Lease>(
   const other = group.gateway.chooseAnyInstance(fresh, each => instances.isUsable(each), mayGuess)
   if (other !== undefined && (own === undefined || other.rank < own.rank))
     return { endpoint: other.endpoint, dials: group.requests >= group.growAt }
-  return { endpoint: own === undefined && mayGuess ? gateway : chosen, dials: false }
+  // The further requests of a burst open connections to their own instances, or all would go to the one that the gateway chooses.
+  const isFirst = own === undefined && group.gateway.dials.every(({ waiting }) => waiting === 0)
+  return { endpoint: isFirst && mayGuess ? gateway : chosen, dials: false }
 }

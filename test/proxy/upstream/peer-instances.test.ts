@@ -23,6 +23,7 @@ import {
   until,
   upstreamOf,
 } from '../../support/scenes/proxy-scene.ts'
+import { within } from '../../support/until.ts'
 import { listen } from '../http1/harness.ts'
 
 const byUser = Balance.parse({ policy: 'ring_hash', hashPolicies: [{ field: 'header', name: 'x-user' }] })
@@ -145,6 +146,23 @@ t.test('a hash of the source address keeps a sidecar on one instance, and spread
   }
   t.equal(served.flat().length, served.length, 'each sidecar uses one instance')
   t.ok(new Set(served.flat()).size > 1, 'not all use the same')
+})
+
+t.test('a burst of first calls is spread over the instances', async t => {
+  const { ask } = await start(t, 'http')
+  t.ok(new Set(await Promise.all(users.map(() => ask()))).size > 1, 'they do not all wait for one connection')
+})
+
+t.test('a call does not wait for an instance that never completes its handshake', async t => {
+  const { endpoints, tellGateway, ask } = await start(t, 'http', { resource: { connectTimeoutMs: 3_600_000 } })
+  const silent = createTcpServer(socket => socket.on('error', () => {}).resume())
+  t.teardown(() => void silent.close())
+  // The gateway chooses the first instance for the first call.
+  await tellGateway([
+    ...endpoints.slice(0, 3).map(each => Object.assign({}, each, { weight: 100 })),
+    { ...endpoints[3]!, port: await listen(silent) },
+  ])
+  t.notOk((await within('all calls end', Promise.all(users.map(() => ask())))).includes('failed'), 'the others serve its calls')
 })
 
 t.test("the caller's own policy wins", async t => {

@@ -65,7 +65,7 @@ t.test('failed calls are logged once for each cause, with what to look at', asyn
   t.same(said('api').at(-1), [
     warn,
     1,
-    `a call to the app at 127.0.0.1:${appPort} was not answered within 200ms: local_request_timeout_ms of its proxy, or LocalRequestTimeoutMs of its service-defaults, sets this limit`,
+    `a call to the app at 127.0.0.1:${appPort} was not answered within 200ms: local_request_timeout_ms of its proxy or LocalRequestTimeoutMs of its service-defaults sets this limit`,
   ])
 
   await put('/v1/config', { Kind: 'service-resolver', Name: 'api', RequestTimeout: '100ms' })

@@ -17,7 +17,7 @@ type Self = SidecarPlan['self']
 export type App = NonNullable<Self['app']>
 
 const settings: TimeSettings = {
-  request: 'local_request_timeout_ms of its proxy, or LocalRequestTimeoutMs of its service-defaults,',
+  request: 'local_request_timeout_ms of its proxy or LocalRequestTimeoutMs of its service-defaults',
   attempt: 'local_request_timeout_ms of its proxy',
   idle: 'local_idle_timeout_ms of its proxy',
 }

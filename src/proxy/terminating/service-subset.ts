@@ -32,7 +32,7 @@ export interface SubsetOptions extends UpstreamParts {
 }
 
 const settings: TimeSettings = {
-  request: 'RequestTimeout of its service-resolver, or else LocalRequestTimeoutMs of its service-defaults,',
+  request: 'RequestTimeout of its service-resolver or else LocalRequestTimeoutMs of its service-defaults',
   attempt: 'RequestTimeout of its service-resolver',
   idle: 'local_idle_timeout_ms of the gateway',
 }

@@ -165,7 +165,9 @@ function targetOf(
   const { upstream, client, locality } = dialled
   const { connectTimeoutMs } = node.resolver!
   const peered = target.peer !== undefined
-  const resolver = { connectTimeoutMs, loadBalancer: node.loadBalancer }
+  // As for an upstream that names a peer, the policy in a resolver of the service's name applies.
+  const own = peered ? builder.read(context.tables.configEntry('service-resolver', target.service)) : undefined
+  const resolver = { connectTimeoutMs, loadBalancer: node.loadBalancer ?? own?.loadBalancer }
   const traffic = trafficOf({ upstream, client, resolver, peered, locality })
   if (target.peer !== undefined) {
     const found = peerTarget(target.service, target.peer, dialled, builder, context)

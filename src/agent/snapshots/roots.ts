@@ -18,12 +18,12 @@ export function localRoots(builder: SnapshotBuilder, context: SnapshotContext): 
 /** One value for each stored bundle, so that it is hashed once for all proxies and builds. */
 const rootsOfBundle = new WeakMap<TrustBundle, Roots>()
 
-/** Adds a peer's roots; returns false while its bundle is unknown. */
+/** Adds a peer's roots; returns false while its bundle is unknown. A proxy refuses roots that it gets under two spellings of a name. */
 export function rootsOfPeer(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const bundle = builder.read(context.tables.trustBundle(peer))
-  if (bundle === undefined) return false
+  if (bundle?.peer !== peer) return false
   const { trustDomain, exportedPartition, rootPems } = bundle
-  if (rootsOfBundle.get(bundle)?.peer !== peer) rootsOfBundle.set(bundle, { trustDomain, peer, exportedPartition, pems: rootPems })
+  if (!rootsOfBundle.has(bundle)) rootsOfBundle.set(bundle, { trustDomain, peer, exportedPartition, pems: rootPems })
   builder.add('roots', peer, rootsOfBundle.get(bundle)!)
   return true
 }

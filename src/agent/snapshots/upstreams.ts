@@ -109,11 +109,12 @@ export type PeerTarget = Pick<
  */
 export function peerTarget(
   service: string,
-  peer: string,
+  peerAsWritten: string,
   dialled: Dialled,
   builder: SnapshotBuilder,
   context: SnapshotContext,
 ): PeerTarget | undefined {
+  const peer = peerAsWritten.toLowerCase()
   const instances = builder.read(context.tables.connectInstances(service, peer))
   const meta = peerMetaOf(instances)
   // Add the roots even while the peer sends no gateway, so that the proxy lets in-flight calls finish.

@@ -11,7 +11,7 @@ const maxNamed = 3
 export function* ofAvoided({ avoided = [], failovers = [] }: UpstreamTraffic, between: string): Generator<Found> {
   const instead = failovers.length > 0 ? `, and go to ${failovers.join(', ')}` : ''
   for (const { target, peer, cause, nextTrialSeconds } of avoided.filter(each => each.endpoint === undefined)) {
-    const text = `Calls ${between} have left ${target}${instead}: ${avoidanceText(cause, nextTrialSeconds)}.`
+    const text = `Calls ${between} have left ${target} (${avoidanceText(cause, nextTrialSeconds)})${instead}.`
     yield {
       kind: 'target-left',
       peer,

@@ -28,6 +28,7 @@ import { limitProblems } from './limit-problems.ts'
 import { memberProblems } from './member-problems.ts'
 import { type HookFailure, hookProblem } from './notified-problems.ts'
 import { orphanedAccess } from './orphaned-access.ts'
+import { unknownPeers } from './unknown-peers.ts'
 import { peerProblems } from './peer-problems.ts'
 import { type Found, type ClusterFacts, inOrder, problemsOf } from './problems.ts'
 import { runtimeProblems } from './runtime-problems.ts'
@@ -82,6 +83,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
     ...runtimeProblems(rows, scene, by),
     ...limitProblems(rows, scene, by),
     ...orphanedAccess(scene.tables, by),
+    ...unknownPeers(scene.tables, by),
     ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
     ...guestProblems(scene, by, namesServer),

@@ -5,6 +5,7 @@ import { importCommand } from '../../mesh/authorization/imports.ts'
 import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { failureReasons, type Explained } from '../../mesh/records/failure-reasons.ts'
 import { shown } from '../../mesh/names/service-name.ts'
+import { failingTarget } from '../../mesh/records/failing-target.ts'
 import { shortTime, type Problem, type ProxyCondition, type Rates } from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type Target } from '../../wire/traffic-report.ts'
 import { proxyNodeLimits } from '../agentless/proxy-nodes.ts'
@@ -285,12 +286,13 @@ function* ofUpstreams(
       const found = isByProxy(each, known)
         ? (explained ?? explainCutOff(known, cutOff) ?? explainFailures(known, target ?? owner))
         : undefined
-      const cause = found ? withCause(`${text}${at(target)}`, found) : { text: `${text}${at(only)}.` }
+      const failing = failingTarget(each, only)
+      const cause = found ? withCause(`${text}${at(target)}`, found) : { text: `${text}${at(failing)}.` }
       const shared = found && known.reason !== 'timeout' && (target?.peer ?? peer) !== '' ? `${found.cause}.` : undefined
       yield {
         ...calls,
         ...(shared && { cause: shared }),
-        peer: target?.peer ?? peer,
+        peer: !found && each.servedBy ? (failing?.peer ?? '') : (target?.peer ?? peer),
         kind: 'upstream-failing',
         severity: severityOf(share),
         ...cause,

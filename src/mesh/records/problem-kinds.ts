@@ -86,6 +86,7 @@ const rows = {
   'import-unshared': { section: 'peer' },
   'import-expiring': { section: 'peer' },
   'entry-dormant': { section: 'traffic' },
+  'peer-unknown': { section: 'traffic' },
   'access-orphaned': { section: 'shares' },
   'member-mismatch': { section: 'shares' },
   'drain-lost': { section: 'pods' },

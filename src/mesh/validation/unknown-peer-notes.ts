@@ -7,7 +7,7 @@ const maxNotes = 5
 
 /** `peers` returns the names of all peerings, or undefined if the writer may not read them. */
 export function unknownPeerNotes(entry: ConfigEntry, peers: () => readonly string[] | undefined): string[] {
-  const named = new Set(targetsOf(entry).flatMap(each => each?.peer || []))
+  const named = new Set(targetsOf(entry).flatMap(each => each?.peer?.toLowerCase() || []))
   const known = named.size === 0 ? undefined : peers()
   if (known === undefined) return []
   return [...named]

@@ -7,6 +7,7 @@ import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { shown } from '../../mesh/names/service-name.ts'
+import { failingTarget } from '../../mesh/records/failing-target.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
 
@@ -43,7 +44,8 @@ function* faultsOf(counts: UpstreamCounts): Generator<[kind: string, text: strin
   const [failed, all] = requests > 0 ? [errors, requests] : [cause?.count ?? 0, connections + (cause?.count ?? 0)]
   if (failed > all * warningLimits.errorFraction) {
     const text = `${failed} of ${all} ${requests > 0 ? 'calls' : 'connections'} to ${name} failed`
-    if (cause === undefined || cause.count * 2 < failed) yield ['status', `${text}${at(target)}: the other end answers with a server error`]
+    if (cause === undefined || cause.count * 2 < failed)
+      yield ['status', `${text}${at(failingTarget(counts, target))}: the other end answers with a server error`]
     else if (cause.reason !== 'client-abort')
       yield [cause.reason, `${text}${at(cause.target)}: ${explainFailures(cause, cause.target).cause}`]
   }

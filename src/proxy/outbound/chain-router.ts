@@ -202,15 +202,19 @@ export class ChainRouter implements Router, Watched {
       const to = { service: target.service, peer: target.peer ?? '', partition }
       found.set(id, { upstream, target: to, name: targetName(resource.chain, id), cause, nextTrialMs })
     }
-    for (const split of this.#splits)
-      if (this.#givesUpWeight(split) && this.#heirsOf(split).length > 0 && !this.target(split.resolver)?.reaches)
-        add(split.resolver.targets[0]!, 'unavailable')
+    const inherited = new Set(
+      this.#splits.filter(split => this.#givesUpWeight(split) && this.#heirsOf(split).length > 0).map(split => split.resolver),
+    )
+    for (const resolver of inherited) if (!this.target(resolver)?.reaches) add(resolver.targets[0]!, 'unavailable')
     for (const resolver of this.#health.size > 0 ? this.#resolvers.values() : []) {
       this.#updateTarget(resolver)
+      const { plan, state } = resolver
       const candidates = this.#candidatesOf(resolver)
-      for (const [at, { standing }] of candidates.entries())
-        if (isMissed(candidates, at, resolver.state.current))
-          add(resolver.plan.targets[at]!, standing.left!.cause, Math.max(0, standing.left!.trialAtMs - nowMs))
+      for (const [at, { standing }] of candidates.entries()) {
+        // If all targets are left, the current one still gets the calls.
+        if (!isMissed(candidates, at, state.current) || (at === state.current && !inherited.has(plan))) continue
+        add(plan.targets[at]!, standing.left!.cause, Math.max(0, standing.left!.trialAtMs - nowMs))
+      }
     }
     return [...found.values()]
   }

@@ -157,9 +157,10 @@ t.test('MaxFailures applies to leaving, and EnforcingConsecutive5xx = 0 turns it
 })
 
 t.test("if all targets fail, callers get the apps' own responses", async t => {
-  const { askAll, behave, backup, servers } = await start(t, 'http')
+  const { askAll, behave, backup, servers, metric } = await start(t, 'http')
   behave(() => 503)
   backup.behave = () => 503
   const bodies = new Set((await askAll(60)).map(({ body }) => Number(body)))
   t.strictSame(bodies, new Set(servers.map(({ port }) => port)), 'each response comes from an app')
+  t.equal(await metric('next_trial_seconds', 'target="backup"'), 0, 'the target that still gets the calls is not reported as left')
 })

@@ -89,8 +89,10 @@ export function startPeeredPair(build: Build, ground: Ground): Promise<Pair> {
 export function startTwoGateways(build: Build, ground: Ground, way: PeerWay): Promise<Pair> {
   return peered(build, ground, async (west, east) => {
     await east.addDefaults({ MeshGateway: { Mode: 'local' } })
+    // A gateway also listens on its WAN address if it can, so each build needs a port of its own.
+    const [wanPort] = await freePorts(1)
     const gateways = [
-      await exportThrough(west, 'api', ...(way === 'reverse' ? ['--wan-address', '224.0.0.1:8443'] : [])),
+      await exportThrough(west, 'api', ...(way === 'reverse' ? ['--wan-address', `224.0.0.1:${wanPort}`] : [])),
       await startGateway(east),
     ]
     const outgoing = async () => ((await east.api('GET', '/v1/peering/west')) as { Ways?: { Outgoing: string } }).Ways?.Outgoing ?? 'direct'

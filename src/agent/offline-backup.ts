@@ -9,6 +9,7 @@ import { buffer } from 'node:stream/consumers'
 import { MeshError } from '../lib/errors.ts'
 import { openAgentLog } from './telemetry/agent-log.ts'
 import { wireAgent } from './server-agent.ts'
+import { watchFiles } from './http/access/restored-files.ts'
 import { readArchive, withKey } from './backup/archive-with-key.ts'
 import type { Backup } from './backup/backup.ts'
 import { judgeConsulData } from './config/consul-data.ts'
@@ -40,9 +41,9 @@ export async function restoreOffline(sources: ConfigSources, archive: Buffer): P
   const config = loadConfig(sources)
   const restore = () =>
     withBackup(config, async (backup, parts) => {
-      const returned = watchOfflineRestore(parts)
+      const [returned, ofFiles] = [watchOfflineRestore(parts), await watchFiles(parts)]
       const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
-      return [...(await backup.restore([archive], { keyProof, isManagement: true })), ...(await returned())]
+      return [...(await backup.restore([archive], { keyProof, isManagement: true })), ...(await returned()), ...(await ofFiles())]
     })
   try {
     return await restore()

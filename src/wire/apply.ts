@@ -5,6 +5,7 @@ import { ImportTerms, RequestTerms, appliedPath } from '../mesh/records/applied-
 export const applyPath = '/v1/internal/isthmus/apply'
 export const openItemsPath = `${appliedPath}/open`
 export const importEditPath = `${appliedPath}/import`
+export const historyPath = `${appliedPath}/history`
 export const denialPath = `${appliedPath}/denial`
 
 const names = z.array(z.string())

@@ -8,10 +8,16 @@ export const claimedUserHeader = 'x-isthmus-claimed-user'
 /** A step of `isthmus apply` sends the path of its file in this header, percent-encoded. */
 export const claimedFileHeader = 'x-isthmus-claimed-file'
 
-export function claimHeaders({ claimedUser, claimedFile }: { claimedUser?: string | undefined; claimedFile?: string | undefined } = {}) {
+/** A step that shares a service also sends the listed value of `for`, so that the cluster remembers when that value ends. */
+export const claimedLifetimeHeader = 'x-isthmus-claimed-lifetime'
+
+export type Claims = Partial<Record<'claimedUser' | 'claimedFile' | 'claimedLifetime', string | undefined>>
+
+export function claimHeaders({ claimedUser, claimedFile, claimedLifetime }: Claims = {}) {
   return {
     ...(claimedUser && { [claimedUserHeader]: encodeURIComponent(claimedUser) }),
     ...(claimedFile && { [claimedFileHeader]: encodeURIComponent(claimedFile) }),
+    ...(claimedLifetime && { [claimedLifetimeHeader]: encodeURIComponent(claimedLifetime) }),
   }
 }
 

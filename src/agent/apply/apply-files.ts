@@ -1,7 +1,7 @@
 /** One run of `isthmus apply`: reads the record and what is open, makes the plan, and executes it. README.md explains the design. */
 import type { Applied } from '../../mesh/records/applied-files.ts'
 import type { OpenItems } from '../../mesh/records/open-items.ts'
-import { type ApplyResult, type Listing, openItemsPath } from '../../wire/apply.ts'
+import { type ApplyResult, type Listing, historyPath, openItemsPath } from '../../wire/apply.ts'
 import { endedItems } from '../diagnostics/file-problems.ts'
 import { type RecordOptions, withRecord } from './applied-record.ts'
 import type { Situation } from './draft.ts'
@@ -33,11 +33,13 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
       if (isFollowed || record.applied.file === path) Object.assign(record.applied, { file: path, failures: Failures, waiting: [] })
       return { Diff: [], Warnings: [], Failures, Waiting: [], unfinishedFiles }
     }
-    const open = await api<OpenItems>('GET', openItemsPath).catch((error: Error) => {
+    const recordFailure = (error: Error) => {
       if (isFollowed) record.applied.failures = [`The last state stays: ${error.message}`]
       throw error
-    })
-    const { applied, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs: Date.now() })
+    }
+    const open = await api<OpenItems>('GET', openItemsPath).catch(recordFailure)
+    const { applied, events, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs: Date.now() })
+    if (events.length > 0 && !isDryRun) await api('PUT', historyPath, events).catch(recordFailure)
     const ended = Array.from(endedItems(withoutWithdrawn(applied, steps), open), each => `${each.text} ${each.advice}`)
     // The former failures last until this run has shown that they are over.
     record.applied = {

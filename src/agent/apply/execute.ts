@@ -86,7 +86,8 @@ export class Execution {
   async #call(step: Step): Promise<ShareResult | undefined> {
     if (step.kind === 'remove-app' && (!step.isRegistered || this.#isDryRun)) return undefined
     const [method, path, body] = requestOf(step, this.#isDryRun)
-    const result = await this.#api<ShareResult>(method, path, { ...body, dryRun: this.#isDryRun }, step.file).catch((error: unknown) => {
+    const claims = { claimedFile: step.file, claimedLifetime: step.kind === 'share' ? step.item.ttl : undefined }
+    const result = await this.#api<ShareResult>(method, path, { ...body, dryRun: this.#isDryRun }, claims).catch((error: unknown) => {
       // The agent refuses to remove an app with shares that no file has listed.
       if (step.kind !== 'remove-app') throw error
       this.warnings.add(messageOf(error))

@@ -10,10 +10,10 @@ import { ownRequest } from '../../lib/dial/http-agent.ts'
 import { type ErrorReason, MeshError, errorHeader, refusalCodes } from '../../lib/errors.ts'
 import type { Origin } from '../../lib/net/origin.ts'
 import { socketPair } from '../../lib/net/socket-pair.ts'
-import { claimHeaders } from '../../wire/audit.ts'
+import { type Claims, claimHeaders } from '../../wire/audit.ts'
 
-/** `file` is named in the audit log. Throws a `MeshError` for an error status, with the code `unavailable` unless it is a refusal. */
-export type OwnApi = <Result>(method: string, path: string, body?: object, file?: string) => Promise<Result>
+/** `claims` tell which file causes the request. Throws a `MeshError` for an error status, with the code `unavailable` unless it is a refusal. */
+export type OwnApi = <Result>(method: string, path: string, body?: object, claims?: Claims) => Promise<Result>
 
 export type ServeApi = (connection: Duplex, origin: Origin) => void
 
@@ -21,13 +21,13 @@ export type ServeApi = (connection: Duplex, origin: Origin) => void
 const timeoutMs = 120_000
 
 export function ownApi(serve: ServeApi, caller: { token: string; origin: Origin; headers?: OutgoingHttpHeaders }): OwnApi {
-  return async <Result>(method: string, path: string, body?: object, file?: string) => {
+  return async <Result>(method: string, path: string, body?: object, claims?: Claims) => {
     const [ours, theirs] = socketPair()
     serve(theirs, caller.origin)
     const payload = body ? JSON.stringify(body) : ''
     const headers = {
       ...caller.headers,
-      ...claimHeaders({ claimedFile: file }),
+      ...claimHeaders(claims),
       ...(caller.token && { 'x-consul-token': caller.token }),
       host: 'localhost',
       'content-length': Buffer.byteLength(payload),

@@ -1,12 +1,15 @@
 /** The part of a plan (plan.ts) that concerns apps and their shares. */
 import { groupBy } from '../../lib/collections/group-by.ts'
 import { isLoopbackHost } from '../../lib/net/address.ts'
+import { shellWord } from '../../lib/text/shell-word.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
 import { hostSource } from '../../mesh/catalog/source-address.ts'
-import { partsOfShareKey, peerOf, shareKey } from '../../mesh/records/applied-files.ts'
-import { hasTerms, isSameTerms } from '../../mesh/records/open-items.ts'
+import { type Applied, partsOfShareKey, peerOf, serviceOf, shareKey } from '../../mesh/records/applied-files.ts'
+import { expiriesOf, hasPassed, isWithdrawn, memberCaller } from '../../mesh/records/history.ts'
+import { hasTerms, isSameTerms, memberHistory, shareHistory } from '../../mesh/records/open-items.ts'
 import type { AppSettings } from '../../wire/apply.ts'
-import { type Draft, recordedApp } from './draft.ts'
+import { type Draft, pairOf, recordedApp } from './draft.ts'
+import { reportClosedMember, reportClosedShare } from './found-events.ts'
 import type { AppItem, ShareItem } from './listed-items.ts'
 import { type ShareAction, type Step, recordShare } from './steps.ts'
 
@@ -17,11 +20,10 @@ interface Withdrawal {
 
 export function planShares(draft: Draft): void {
   const { applied, listed } = draft
-  settleLifetimes(draft)
-  const ended = endedShares(draft)
   withdrawMembers(draft)
   const withdrawals = groupBy(withdrawShares(draft), each => partsOfShareKey(each.key).app)
   removeApps(draft, withdrawals)
+  const ended = endedShares(draft)
   for (const { name, file, flags, settings } of listed.apps.values()) {
     if (settings.URL) applied.addresses[name] = { url: settings.URL, flags }
     if (recordedApp(applied, name)) applied.apps[name]!.file = file
@@ -31,23 +33,21 @@ export function planShares(draft: Draft): void {
   for (const [name, shares] of groupBy(live, each => each.app)) shareApp(draft, name, shares, withdrawals.get(name) ?? [])
 }
 
-/** Finds out whether an interrupted run has stored the `for` that it had recorded. */
-function settleLifetimes({ applied, situation }: Draft): void {
-  for (const [key, recorded] of Object.entries(applied.shares)) {
-    if (recorded.pending && recorded.pending.formerExpiry !== situation.open.shares[key]?.expiresAt) recorded.ttl = recorded.pending.ttl
-    delete recorded.pending
-  }
-}
-
-/** Finds the listed shares that were revoked or have expired. Naming another caller of a revoked partner does not make a share new. */
+/**
+ * Finds the listed shares that were revoked or have expired. Without a history, the record and the stored denials show that. Naming another
+ * caller of a revoked partner does not make a share new.
+ */
 function endedShares(draft: Draft): Set<ShareItem> {
-  const [recorded, open] = [draft.applied.shares, draft.situation.open.shares]
-  const pairOf = (key: string) => key.replace(/ .*@/, ' ')
-  const pairs = groupBy(Object.keys(recorded), pairOf)
-  const isClosed = (key: string) => !open[key]?.isOpen
-  const wasShared = ({ key }: ShareItem) =>
-    key in recorded || key in open || pairs.get(pairOf(key))?.every(isClosed) || draft.hasLeftClosed(key)
-  return new Set([...draft.listed.shares.values()].filter(item => isClosed(item.key) && wasShared(item)))
+  const { applied, open, listed, situation } = draft
+  const pairs = groupBy(Object.keys(applied.shares), pairOf)
+  const wasClosed = (key: string) => !open.shares[key]?.isOpen && !isWithdrawn(shareHistory(open, key), partsOfShareKey(key).callerName)
+  const hasEnded = (item: ShareItem) =>
+    item.key in open.shares ||
+    (item.key in applied.shares && wasClosed(item.key)) ||
+    pairs.get(pairOf(item.key))?.every(wasClosed) ||
+    draft.isBarred(shareHistory(open, item.key), serviceOf(item.caller)) ||
+    hasPassed(knownExpiry(draft, item), situation.nowMs)
+  return new Set([...listed.shares.values()].filter(item => !open.shares[item.key]?.isOpen && hasEnded(item)))
 }
 
 /** A member is exported to a peer, so it stays while any share with that peer lists it. */
@@ -60,7 +60,13 @@ function withdrawMembers(draft: Draft): void {
   const keys = [...listed.shares.keys(), ...Object.keys(applied.shares)]
   const wanted = new Set(keys.flatMap(key => listedMembers(key).map(member => `${member}@${peerOf(key)}`)))
   for (const [key, recorded] of Object.entries(applied.shares)) {
-    const isLeaving = (member: string) => !wanted.has(`${member}@${peerOf(key)}`) && situation.open.shares[key]?.members.includes(member)
+    const isUnwanted = (member: string) => !wanted.has(`${member}@${peerOf(key)}`)
+    const isLeaving = (member: string) => isUnwanted(member) && situation.open.shares[key]?.members.includes(member)
+    for (const member of recorded.members?.filter(isUnwanted) ?? []) {
+      reportClosedMember(draft, key, member)
+      if (draft.releases(recorded.file, other => other.shares[key]?.members?.includes(member) === true))
+        draft.report({ kind: 'released', id: memberHistory(draft.open, key, member).id, caller: memberCaller })
+    }
     recorded.members &&= recorded.members.filter(member => isLeaving(member) || listedMembers(key).includes(member))
     for (const member of recorded.members?.filter(isLeaving) ?? [])
       draft.add(`The withdrawal of ${member} from ${peerOf(key)}`, recorded.file, { kind: 'unshare-member', key, member })
@@ -72,9 +78,11 @@ function withdrawShares(draft: Draft): Withdrawal[] {
   const unlisted = Object.keys(shares).filter(key => draft.isUnlisted(key, shares[key]!.file))
   // Wildcards sort first. A caller that is withdrawn while one covers it gets a denial.
   return unlisted.sort().map(key => {
-    const [{ app, caller }, { file, ttl }] = [partsOfShareKey(key), shares[key]!]
-    const { isOpen = false, expiresAt } = draft.situation.open.shares[key] ?? {}
-    draft.depart(key, { isClosed: !isOpen, ttl, expiresAt })
+    const [{ app, caller, callerName }, { file }] = [partsOfShareKey(key), shares[key]!]
+    const lists = (other: Applied) => key in other.shares
+    reportClosedShare(draft, key)
+    if (draft.releases(file, lists)) draft.report({ kind: 'released', id: shareHistory(draft.open, key).id, caller: callerName })
+    if (draft.open.shares[key]?.isOpen) draft.warnOfOtherHosts(`${app} for ${caller}`, lists, `unshare ${app} --with ${shellWord(caller)}`)
     return { key, step: draft.add(`The withdrawal of ${app} from ${caller}`, file, { kind: 'unshare', key }) }
   })
 }
@@ -128,31 +136,40 @@ function shareApp(draft: Draft, name: string, shares: ShareItem[], withdrawals: 
 }
 
 /** Records the share if it needs no step. With `isExact`, the terms of a command are discarded even if the file has not changed. */
-function needsStep({ applied, situation }: Draft, item: ShareItem, isExact: boolean): boolean {
-  const { key, terms, ttl, file, members } = item
-  const [recorded, share] = [applied.shares[key], situation.open.shares[key]]
+function needsStep(draft: Draft, item: ShareItem, isExact: boolean): boolean {
+  const { applied, open, situation } = draft
+  const { key, terms, ttl, file } = item
+  const [recorded, share] = [applied.shares[key], open.shares[key]]
   if (recorded) recorded.file = file
-  if (!share?.isOpen || recorded?.ttl !== ttl || members.some(each => !recorded?.members?.includes(each))) return true
-  const isLeftAlone = !isExact && situation.unchanged?.has(file) && isSameTerms(recorded?.terms, terms)
-  if (!isLeftAlone && !hasTerms(share, terms, ttl)) return true
+  if (!share?.isOpen || membersToExport(draft, item).length > 0) return true
+  const isLeftAlone = !isExact && situation.unchanged?.has(file) && isSameTerms(recorded?.terms, terms) && recorded?.ttl === ttl
+  if (!isLeftAlone && !(hasTerms(share, terms, ttl) && (ttl === undefined || share.expiresAt === knownExpiry(draft, item)))) return true
   recordShare(applied, item)
   return false
 }
 
 function actionOf(draft: Draft, item: ShareItem): ShareAction {
-  const { key, ttl } = item
-  const recorded = draft.applied.shares[key]
-  const { isOpen = false, expiresAt } = draft.situation.open.shares[key] ?? {}
-  const action = {
-    kind: 'share',
-    item,
-    isOpen,
-    formerExpiry: expiresAt,
-    members: item.members.filter(each => !recorded?.members?.includes(each)),
-  } as const
-  if (ttl !== undefined && recorded?.ttl === ttl && expiresAt) return { ...action, expiry: 'as stored' }
-  const moved = isOpen ? undefined : draft.applied.departed[key]
-  return { ...action, expiry: ttl !== undefined && moved?.ttl === ttl && moved.expiresAt ? { at: moved.expiresAt } : 'as listed' }
+  const { isOpen = false, expiresAt } = draft.open.shares[item.key] ?? {}
+  if (!isOpen) draft.warnIfRevoked(`${item.app} for ${item.caller}`, shareHistory(draft.open, item.key), serviceOf(item.caller))
+  const at = knownExpiry(draft, item)
+  const expiry = at === undefined ? 'as listed' : isOpen && at === expiresAt ? 'as stored' : { at }
+  return { kind: 'share', item, isOpen, expiry, members: membersToExport(draft, item) }
+}
+
+/** Returns when the listed value of `for` ends, if it was applied before. */
+function knownExpiry(draft: Draft, { key, caller, ttl }: ShareItem): string | undefined {
+  const history = shareHistory(draft.open, key)
+  if (!draft.open.shares[key]?.isOpen && draft.isRelisted(history, serviceOf(caller))) return undefined
+  return expiriesOf(history, serviceOf(caller)).find(each => each.ttl === ttl)?.at
+}
+
+function membersToExport(draft: Draft, { key, members }: ShareItem): string[] {
+  return members.filter(member => {
+    const history = memberHistory(draft.open, key, member)
+    const isNew = !draft.applied.shares[key]?.members?.includes(member)
+    if (draft.open.shares[key]?.members.includes(member)) return isNew
+    return (isNew || isWithdrawn(history, memberCaller)) && !draft.isBarred(history, memberCaller)
+  })
 }
 
 /** Returns the address of an app on this host. */

@@ -5,7 +5,9 @@
 import { podCallersNote } from '../../mesh/catalog/kubernetes.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { type Applied, importTargets } from '../../mesh/records/applied-files.ts'
+import type { ReportedEvent } from '../../mesh/records/history.ts'
 import { Draft, type Situation } from './draft.ts'
+import { carryOver, reportExpiries } from './found-events.ts'
 import { planImports } from './plan-imports.ts'
 import { planShares } from './plan-shares.ts'
 import { type Step, isWithdrawal } from './steps.ts'
@@ -13,30 +15,29 @@ import { type Step, isWithdrawal } from './steps.ts'
 export interface Plan {
   /** The record before the first step. It has the failures and the waiting items that the plan has found. */
   applied: Applied
+  /** These must be stored before the record, which may forget what they report. */
+  events: ReportedEvent[]
   steps: Step[]
   warnings: string[]
 }
 
-/** The number of withdrawn items whose state the record remembers. */
-const maxDeparted = 1000
-
 export function plan(situation: Situation): Plan {
   const draft = new Draft(situation)
+  carryOver(draft)
   adoptFromOtherHosts(draft)
+  reportExpiries(draft)
   planShares(draft)
   planImports(draft)
-  const { applied, steps } = draft
-  // In a single file, removing an item and listing it again restores it, which released builds have promised.
-  const isDirectory = situation.listing.files[0]?.path !== situation.listing.path
-  applied.departed = isDirectory ? Object.fromEntries(Object.entries(applied.departed).slice(-maxDeparted)) : {}
+  const { applied, events, steps } = draft
   return {
     applied,
+    events,
     steps: [...steps.filter(isWithdrawal), ...steps.filter(each => !isWithdrawal(each))],
-    warnings: warningsOf(draft),
+    warnings: [...draft.warnings, ...warningsOf(draft)],
   }
 }
 
-/** Copies what other hosts have applied of the listed items, so that a second host neither restores a revoked item nor extends its expiry. */
+/** Copies what other hosts have applied of the listed items, so that a second host restores nothing that was closed without a history. */
 function adoptFromOtherHosts({ applied, listed, situation }: Draft): void {
   for (const { applied: other, index, isRemoved } of situation.others) {
     // Nobody edits the files of a removed host. Its items are copied only once, so that removing and listing one again restores it.

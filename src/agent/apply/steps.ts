@@ -31,10 +31,9 @@ export interface ShareAction {
   kind: 'share'
   item: ShareItem
   isOpen: boolean
-  formerExpiry: string | undefined
   /** `for` counts from the moment at which it was first applied, so that neither a restart nor a move extends a share. */
   expiry: 'as listed' | 'as stored' | { at: string }
-  /** The members that the record lacks. One that was revoked must not return. */
+  /** The members to export. One that was revoked must not return. */
   members: string[]
   /** Set if the app's settings change in the same transaction. `fields` also resets those that have left the file. */
   app?: { item: AppItem; fields: AppSettings }
@@ -58,14 +57,13 @@ export function recordImport({ ports, imports }: Applied, { target, file, flags,
   if (terms.listen !== undefined) ports[target] = flags
 }
 
-/** Records what a step is about to open, so that the run after an interrupted one can withdraw it, and does not extend it. */
+/** Records what a step is about to open, so that the run after an interrupted one can withdraw it. */
 export function recordIntent(applied: Applied, step: Step): void {
   if (step.kind === 'import') recordImport(applied, step.item)
   if (step.kind !== 'share') return
-  const { key, file, flags, ttl } = step.item
+  const { key, file, flags } = step.item
   const recorded = (applied.shares[key] = { ...(applied.shares[key] ?? { file, flags }) })
   if (step.members.length > 0) recorded.members = union(recorded.members, step.members)
-  if (ttl !== undefined && step.expiry !== 'as stored') recorded.pending = { ttl, formerExpiry: step.formerExpiry }
 }
 
 export function recordSuccess(applied: Applied, step: Step): void {

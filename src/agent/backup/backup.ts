@@ -25,7 +25,9 @@ import { generationIn, nextGeneration } from '../catalog/generation.ts'
 import { keys } from '../catalog/keys.ts'
 import { migrations } from '../catalog/open-store.ts'
 import { PendingRestore } from './pending-restore.ts'
-import { isCa, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
+import { type History, restoredHistory } from '../../mesh/records/history.ts'
+import { parseRecord } from '../store/large-records.ts'
+import { isCa, isHistory, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
 import { addAddressGaps } from './address-gap.ts'
 import { restoredApp } from './restored-apps.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
@@ -293,6 +295,12 @@ export class Backup {
     if (isTakeover) addAddressGaps(wanted)
     const inArchive = new Map<string, Saved>()
     await forEachInSlices(saved, record => inArchive.set(record.key, record))
+    await forEachInSlices(entries, ({ key, value }) => {
+      if (!isHistory(key) || replaces(key)) return
+      const ofBackup = inArchive.get(key)
+      const merged = restoredHistory(parseRecord(value) as History, ofBackup && (parseRecord(ofBackup.value) as History))
+      wanted.set(key, Buffer.from(JSON.stringify(merged)))
+    })
     const ofApps = new Map<string, Op[]>()
     for (const { records, together, note } of await mapInSlices(entries, ({ key }) => restoredApp(key, present, inArchive))) {
       for (const [key, value] of records) wanted.set(key, value)

@@ -45,6 +45,7 @@ export interface RestorePlan {
 
 export const isCa = (key: string) => key.startsWith('ca/') || key.startsWith('ca-key/')
 export const isPartition = (key: string) => key.startsWith(keys.partition(''))
+export const isHistory = (key: string) => keyInPartition(key).startsWith(keys.history(''))
 const isLocal = (key: string) => key.startsWith('local/')
 const isAcl = (key: string) => keyInPartition(key).startsWith('acl/')
 const isToken = (key: string) => keyInPartition(key).startsWith(keys.aclToken(''))
@@ -97,6 +98,8 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     if (key.startsWith(keys.revoked(''))) return takesCa || (isTakeover && isTrusted && !present.has(key))
     // Keys that were refused after the backup stay refused.
     if (keyInPartition(key).startsWith(keys.peerKeys(''))) return !present.has(key)
+    // The present histories stay, and backup.ts merges those of the archive into them.
+    if (isHistory(key)) return !present.has(key)
     // Ports that were used after the backup stay reserved.
     if (keyInPartition(key).startsWith(keys.portOwner(''))) return !present.has(key)
     // Audit records are only added, and only by a caller who may also replace the CA.

@@ -2,7 +2,9 @@
 import { MeshError } from '../../lib/errors.ts'
 import { Applied, type AppliedEntry } from '../../mesh/records/applied-files.ts'
 import { parseRecord } from '../store/large-records.ts'
-import { putRecord } from './commit.ts'
+import type { ReportedEvent } from '../../mesh/records/history.ts'
+import { commit, putRecord } from './commit.ts'
+import { historyWrites } from './history-writes.ts'
 import { keys } from './keys.ts'
 import type { Store } from '../store/store.ts'
 import type { Tables } from './tables/tables.ts'
@@ -23,6 +25,20 @@ export class AppliedFiles {
       // A record of format 8 lacks the later fields.
       return { node, applied: { ...Applied.parse({}), ...applied }, index: modRevision, isRemoved: !this.#tables.node(node).value }
     })
+  }
+
+  /** Stores the events that a run has reported. */
+  async remember(events: readonly ReportedEvent[]): Promise<void> {
+    const isComplete = await commit(this.#store, this.#tables, () => {
+      const { isComplete: result, ...writes } = historyWrites(events, this.#tables)
+      return { result, ...writes }
+    })
+    if (!isComplete) await this.remember(events)
+  }
+
+  /** Returns a text that changes with every history, and when a restore begins or ends. */
+  async version(): Promise<string> {
+    return `${this.#tables.histories.index} ${(await this.#store.get(keys.restore())) !== undefined}`
   }
 
   /** Returns the new index. */

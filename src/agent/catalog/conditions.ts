@@ -22,6 +22,7 @@ const floorsByKind: Readonly<Record<string, string>> = {
   service: 'node-services',
   check: 'checks',
   config: 'config',
+  history: 'history',
   session: 'session',
   query: 'query',
   peering: 'peering',

@@ -94,6 +94,7 @@ const listed: ReadonlySet<string> = new Set([
   'suspension',
   'share-period',
   'pending',
+  'history',
   'member',
   'partitions',
 ])

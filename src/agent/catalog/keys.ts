@@ -79,6 +79,8 @@ export const keys = {
   pendingChange: (node: string, service: string) => `pending/${part(nameKey(node))}/${part(nameKey(service))}`,
   /** -> AppliedEntry. No table reads it. */
   appliedFile: (node: string) => `applied/${part(nameKey(node))}`,
+  /** -> History. A restore merges it with that of the backup. */
+  history: (id: string) => `history/${part(id)}`,
   /** -> { owner }: where an imported port has led (port-owners.ts). No table reads it, and a restore keeps it. */
   portOwner: (port: number | '') => `port-owner/${port}`,
   /** -> OpenRestriction. No table reads it, and a restore leaves it alone. */

@@ -10,7 +10,17 @@ import {
   partsOfShareKey,
   peerOf,
 } from '../../mesh/records/applied-files.ts'
-import { type OpenItems, type OpenShare, hasImportTerms, hasTerms, recordedCallers } from '../../mesh/records/open-items.ts'
+import { type History, isBarred, isWithdrawn, memberCaller } from '../../mesh/records/history.ts'
+import {
+  type OpenItems,
+  type OpenShare,
+  hasImportTerms,
+  hasTerms,
+  importHistory,
+  memberHistory,
+  recordedCallers,
+  shareHistory,
+} from '../../mesh/records/open-items.ts'
 import { openItems } from '../sharing/open-items.ts'
 import type { TrafficScene } from '../traffic/traffic-rows.ts'
 import type { Found } from './problems.ts'
@@ -42,10 +52,13 @@ export function* endedItems(applied: Applied, open: OpenItems): Generator<Found>
     const { app, caller, peer } = partsOfShareKey(key)
     const [share, command] = [open.shares[key], `isthmus share ${app} --with ${shellWord(caller)}`]
     if (share?.isOpen) {
-      for (const member of members.filter(each => !share.members.includes(each)))
+      for (const member of members.filter(
+        each => !share.members.includes(each) && !mayReturn(memberHistory(open, key, each), memberCaller),
+      ))
         yield { ...ended(`the member ${member} of ${app} for ${peer}`, file, peer, `${command} --members ${member}`), service: app }
       continue
     }
+    if (isWithdrawnShare(open, key)) continue
     const address = Object.hasOwn(applied.addresses, app) ? applied.addresses[app] : undefined
     const hasMoved = address && !open.apps.some(each => each.name === app && each.url === address.url)
     const restore = [command, '--replace', flags, hasMoved && address.flags].filter(Boolean).join(' ')
@@ -65,17 +78,33 @@ function* changedItems(applied: Applied, open: OpenItems, node: string): Generat
     text: `The terms of ${what} differ from those in ${file}, which replace them whenever it is applied.`,
     advice: `To keep them, write them into the file. To discard them, run on ${node}: isthmus apply ${shellWord(applied.file)}`,
   })
+  const withdrawn = (what: string, peer: string, file = applied.file): Found => ({
+    ...changed(what, peer),
+    text: `${file} on ${node} lists ${what}, which the files of another host have withdrawn.`,
+    advice: `Remove it from the file, or it opens again when the file is applied. For that, run on ${node}: isthmus apply ${shellWord(applied.file)}`,
+  })
   for (const [key, recorded] of Object.entries(applied.shares)) {
     const { app, caller, peer } = partsOfShareKey(key)
     const share = open.shares[key]
-    if (share?.isOpen && differs(share, recorded)) yield { ...changed(`${app} for ${caller}`, peer, recorded.file), service: app }
+    if (isWithdrawnShare(open, key)) yield { ...withdrawn(`${app} for ${caller}`, peer, recorded.file), service: app }
+    else if (share?.isOpen && differs(share, recorded)) yield { ...changed(`${app} for ${caller}`, peer, recorded.file), service: app }
   }
-  for (const [target, { file, terms }] of Object.entries(applied.imports))
-    if (!hasImportEnded(applied, open, target) && !hasImportTerms(open, node, target, terms))
-      yield changed(`the import of ${target}`, peerOf(target), file)
+  for (const [target, { file, terms }] of Object.entries(applied.imports)) {
+    if (hasImportEnded(applied, open, target) || hasImportTerms(open, node, target, terms)) continue
+    const describe = recordedCallers(applied, open, target).closed.length > 0 ? withdrawn : changed
+    yield describe(`the import of ${target}`, peerOf(target), file)
+  }
 }
 
-const hasImportEnded = (applied: Applied, open: OpenItems, target: string) => recordedCallers(applied, open, target).closed.length > 0
+/** True if the files of another host have withdrawn this caller, so that the next run opens it. */
+const mayReturn = (history: History, caller: string) => isWithdrawn(history, caller) && !isBarred(history, caller, Date.now())
+
+const isWithdrawnShare = (open: OpenItems, key: string) =>
+  !(key in open.shares) && mayReturn(shareHistory(open, key), partsOfShareKey(key).callerName)
+
+function hasImportEnded(applied: Applied, open: OpenItems, target: string): boolean {
+  return recordedCallers(applied, open, target).closed.some(caller => !mayReturn(importHistory(open, target), caller))
+}
 
 function differs(share: OpenShare, { terms, ttl, stored }: AppliedShare): boolean {
   if (terms) return !hasTerms(share, terms, ttl)

@@ -6,7 +6,7 @@ import { unescape } from 'node:querystring'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { accessHeaders } from '../../wire/access-report.ts'
-import { claimedFileHeader, claimedUserHeader } from '../../wire/audit.ts'
+import { claimedFileHeader, claimedLifetimeHeader, claimedUserHeader } from '../../wire/audit.ts'
 import type { Resolved } from '../acl/resolver.ts'
 import { actingAs } from '../lib/actor.ts'
 import { operationOf } from '../audit/operations.ts'
@@ -39,7 +39,8 @@ export function handleAttributed(route: Route, call: Call, from: () => string): 
   const token = route.scope === 'login' ? undefined : tokenOf(call)
   const isServiceOwner = token?.authorizer.allows('mesh', 'write') === false
   const claimedFile = visible(unescape(call.header(claimedFileHeader) ?? '').slice(-256)) || undefined
-  const origin = { claimedUser: claimedUserOf(call), claimedFile, from: from(), request }
+  const claimedLifetime = unescape(call.header(claimedLifetimeHeader) ?? '').slice(0, 64) || undefined
+  const origin = { claimedUser: claimedUserOf(call), claimedFile, claimedLifetime, from: from(), request }
   return actingAs({ operation: operationOf(request), token, isServiceOwner, ...origin, changes: [] }, async () => {
     const reply = await route.handler(call)
     const report = await reportAccess(call)

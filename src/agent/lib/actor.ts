@@ -17,6 +17,8 @@ export interface Actor {
   claimedUser?: string | undefined
   /** The file of `isthmus apply` that the client claims to apply. */
   claimedFile?: string | undefined
+  /** The value of `for` that this file lists for the share. */
+  claimedLifetime?: string | undefined
   /** The client's address. Absent for work that no client has requested. */
   from?: string
   request?: string

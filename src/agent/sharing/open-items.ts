@@ -35,6 +35,7 @@ export function openItems(tables: Tables, datacenter: string): OpenItems {
     imports: importsOf('services'),
     allPeers: importsOf('allPeers'),
     ports: openPorts(tables),
+    histories: Object.fromEntries(Array.from(tables.histories.values(), each => [each.id, each])),
   }
 }
 

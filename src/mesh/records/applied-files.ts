@@ -1,6 +1,6 @@
 /**
- * The record of what the files of `isthmus apply` have listed on a host. An item that is in the record but not open was revoked, and no file
- * may bring it back. The commands of a17ccfc read and write the record too, so its fields keep their types.
+ * The record of what the files of `isthmus apply` have listed on a host. An item that is in the record but not open counts as revoked,
+ * unless its history (history.ts) shows a withdrawal. The commands of a17ccfc read and write the record too, so its fields keep their types.
  */
 import * as z from 'zod'
 import { Quota } from '../config/quotas.ts'
@@ -24,8 +24,6 @@ export const AppliedShare = z.object({
   terms: RequestTerms.optional(),
   /** The `for` with which the expiry was set. */
   ttl: z.string().optional(),
-  /** A `for` that was about to be stored. It has been if the share's expiry is no longer `formerExpiry`. */
-  pending: z.object({ ttl: z.string(), formerExpiry: z.string().optional() }).optional(),
   members: names.optional(),
   /** The terms as a17ccfc has recorded them, as text. */
   stored: z.string().optional(),
@@ -55,10 +53,12 @@ export const Applied = z.looseObject({
   ports: z.record(z.string(), z.string()).default({}),
   /** By `SERVICE@PEER`. A port that a17ccfc has recorded has no entry here. */
   imports: z.record(z.string(), z.object({ file, flags: z.string(), terms: ImportTerms })).default({}),
-  /** The items that have left a directory while they were closed or had an expiry. */
+  /** Format 9: the items that have left a directory while they were closed or had an expiry. The next run moves them into histories. */
   departed: z
     .record(z.string(), z.object({ isClosed: z.boolean(), ttl: z.string().optional(), expiresAt: z.string().optional() }))
     .default({}),
+  /** Set once the closed items of a record of format 9 have histories. */
+  isCarriedOver: z.boolean().optional(),
   /** The items that were copied from the records of removed hosts, each as `INDEX KEY`. */
   inherited: names.optional(),
   failures: names.default([]),
@@ -78,13 +78,14 @@ export type AppliedEntry = z.infer<typeof AppliedEntry> & {
 /** `caller` is `SERVICE@PEER`. */
 export const shareKey = (app: string, caller: string) => `${nameKey(app)} ${caller}`
 
-export function partsOfShareKey(key: string): { app: string; caller: string; peer: string } {
+export function partsOfShareKey(key: string): { app: string; caller: string; callerName: string; peer: string } {
   const [app = '', caller = ''] = key.split(' ')
-  return { app, caller, peer: peerOf(caller) }
+  return { app, caller, callerName: serviceOf(caller), peer: peerOf(caller) }
 }
 
-/** Returns the peer of a caller or of an import, both of which are `SERVICE@PEER`. */
+/** Return the parts of a caller or of an import, both of which are `SERVICE@PEER`. */
 export const peerOf = (name: string) => name.split('@')[1]!
+export const serviceOf = (name: string) => name.split('@')[0]!
 
 /** Returns the `SERVICE@PEER` of all recorded imports. */
 export const importTargets = ({ ports, imports }: Applied) => Object.keys({ ...ports, ...imports })

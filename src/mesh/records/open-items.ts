@@ -3,7 +3,8 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService } from '../config/imported-services.ts'
 import { type Quota, burstOf } from '../config/quotas.ts'
-import type { Applied, ImportTerms, RequestTerms } from './applied-files.ts'
+import { type Applied, type ImportTerms, type RequestTerms, partsOfShareKey, peerOf, serviceOf, shareKey } from './applied-files.ts'
+import { type History, emptyHistory, historyId } from './history.ts'
 
 export interface OpenShare {
   /** False if the share has expired, is denied, or is not exported. */
@@ -35,6 +36,26 @@ export interface OpenItems {
   allPeers: Record<string, ImportedService>
   /** By `SERVICE@PEER`: the ports of all hosts that the imports allow to call. */
   ports: Record<string, OpenPort[]>
+  /** By `historyId`. Servers of format 9 send none. */
+  histories?: Record<string, History>
+}
+
+/** Returns the history of a share, by `shareKey`. */
+export function shareHistory({ histories }: OpenItems, key: string): History {
+  const { app, peer } = partsOfShareKey(key)
+  const id = historyId('share', app, peer)
+  return histories?.[id] ?? emptyHistory(id)
+}
+
+/** Returns the history of a member for the partner of the share `key`. */
+export function memberHistory(open: OpenItems, key: string, member: string): History {
+  return shareHistory(open, shareKey(member, partsOfShareKey(key).caller))
+}
+
+/** Returns the history of an import, by `SERVICE@PEER`. */
+export function importHistory({ histories }: OpenItems, target: string): History {
+  const id = historyId('import', serviceOf(target), peerOf(target))
+  return histories?.[id] ?? emptyHistory(id)
 }
 
 const limitsOf = (quota: Quota) => [quota.requestsPerSecond ?? 0, burstOf(quota), quota.maxConcurrentRequests ?? 0]
@@ -55,7 +76,7 @@ export function storedImport(open: OpenItems, target: string, { isForAllPeers }:
   return (isForAllPeers ? open.allPeers : open.imports)[target]
 }
 
-/** Returns the recorded callers of an import, and those of them that were revoked. A port stands for the caller `host`. */
+/** Returns the recorded callers of an import, and those of them that are closed. A port stands for the caller `host`. */
 export function recordedCallers({ ports, imports }: Applied, open: OpenItems, target: string): { all: string[]; closed: string[] } {
   const terms = imports[target]?.terms
   const stored = (terms && storedImport(open, target, terms)?.callers) ?? []

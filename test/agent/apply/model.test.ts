@@ -14,6 +14,9 @@ const keys = peers.flatMap(peer => [`api host@${peer}`, `db@${peer}`])
 const shareTerms = ['', ', path: /a', ', path: /b', ', for: 1h', ', path: /a, for: 1h']
 const importTerms = [', listen: auto', ', listen: auto, for: web', ', for: web', ', for: [web, job]', '']
 
+let nowMs = Date.now()
+Date.now = () => nowMs
+
 /** By key: the terms of a file's items, as YAML. */
 type Items = Map<string, string>
 
@@ -30,7 +33,7 @@ async function parse(path: string, text: string): Promise<ListedFile> {
 }
 
 const apply = (cluster: ModelCluster, files: ListedFile[], path = '/access') =>
-  applyFiles(cluster.api, { path, files }, { node: 'host', signal: new AbortController().signal })
+  applyFiles(cluster.apiOf('host'), { path, files }, { node: 'host', signal: new AbortController().signal })
 
 async function simulate(seed: number, counts: Record<string, number>): Promise<void> {
   const random = seeded(seed)
@@ -56,6 +59,7 @@ async function simulate(seed: number, counts: Record<string, number>): Promise<v
     const fault = pick(['none', 'none', 'none', 'crash', 'crash after', 'refusal'] as const)
     const [listed, before, recorded] = [await listing(), new Map(keys.map(key => [key, cluster.stateOf(key)])), cluster.record]
     if (listed.length === 0) return
+    nowMs += 10_000
     cluster.fail(fault, Math.floor(random() * 12))
     trace.push(`run with ${fault}`)
     await apply(cluster, listed).catch(() => {})
@@ -70,9 +74,7 @@ async function simulate(seed: number, counts: Record<string, number>): Promise<v
       if (life.isRevoked && listedIn.length > 0) counts[life.hasLeft ? 'closed items moved' : 'closed items listed']! += 1
       if (state && life.expiresMs && expiresMs) check(expiresMs < life.expiresMs + 5000, `${key} is not extended`)
       if (state && life.expiresMs && expiresMs && !before.get(key)) counts['expiries moved']! += 1
-      if (state) life.expiresMs = expiresMs
-      // Listing a share without an expiry ends its former one.
-      if (listedIn.some(each => !files.get(each)!.items.get(key)!.includes('1h'))) delete life.expiresMs
+      if (state && expiresMs) life.expiresMs ??= expiresMs
       lives.set(key, { ...life, hasLeft: !state && (life.hasLeft || listedIn.length === 0) })
 
       const owner = files.get((recorded.shares[key] ?? recorded.imports[key])?.file ?? '')
@@ -114,7 +116,9 @@ async function simulate(seed: number, counts: Record<string, number>): Promise<v
     else if (kind === 'delete') Object.assign(file, { exists: false, isBroken: false }).items.clear()
     else if (kind === 'widen' && key.startsWith('api') && cluster.stateOf(key)) cluster.share(key, { ReplaceRequests: true })
     else if (kind === 'revoke' && cluster.stateOf(key)) {
-      cluster.revoke(key, random() < 0.5)
+      const closer = pick(['command', 'config'] as const)
+      if (key.startsWith('api')) cluster.unshare(key, closer, random() < 0.5)
+      else cluster.editImport(key, { remove: ['host', 'web', 'job'] }, closer)
       lives.get(key)!.isRevoked = true
     }
   }
@@ -138,7 +142,7 @@ void t.test('a record of a17ccfc carries over into a directory', async t => {
   const cluster = new ModelCluster(peers)
   cluster.share('api host@acme', { Replace: true, Paths: ['/a'], TTL: '1h' })
   const { expiresAt } = cluster.open.shares['api host@acme']!
-  cluster.record = Applied.parse({
+  cluster.records['host'] = Applied.parse({
     file: '/access.yaml',
     shares: {
       'api host@acme': { flags: '--path /a --for 1h', ttl: '1h', stored: '/a|||expires' },
@@ -162,6 +166,23 @@ void t.test('a record of a17ccfc carries over into a directory', async t => {
   t.equal(Warnings.filter(each => each.includes('stays closed')).length, 2, 'and are reported')
 })
 
+void t.test('the closed and departed items of 18b2707 get histories, which a second host consults', async t => {
+  const cluster = new ModelCluster(peers)
+  const expiresAt = new Date(nowMs + 600_000).toISOString()
+  cluster.records['removed'] = Applied.parse({
+    shares: { 'api web@acme': { flags: '' } },
+    departed: {
+      'api web@globex': { isClosed: true },
+      'db@acme': { isClosed: true },
+      'api host@initech': { isClosed: false, ttl: '1h', expiresAt },
+    },
+  })
+  const items = [...peers.map(peer => [`api host@${peer}`, ', for: 1h'] as const), ['db@acme', ', for: web'] as const]
+  await apply(cluster, [await parse(names[0]!, textOf(new Map(items)))])
+  for (const key of ['api host@acme', 'api host@globex', 'db@acme']) t.equal(cluster.stateOf(key), undefined, `${key} stays closed`)
+  t.equal(cluster.open.shares['api host@initech']!.expiresAt, expiresAt, 'a share that returns keeps its expiry')
+})
+
 void t.test('a failure stays on record while a retry runs', async t => {
   const cluster = new ModelCluster(peers)
   const files = [await parse(names[0]!, textOf(new Map([['api host@acme', '']])))]
@@ -181,7 +202,7 @@ void t.test("the edit of one file leaves a command's terms in the others", async
   const files = [await fileOf(0, ''), await fileOf(1, ', path: /b')]
   const pathsOf = (peer: string) => cluster.open.shares[`api host@${peer}`]!.terms!.paths
   await applyFiles(
-    cluster.api,
+    cluster.apiOf('host'),
     { path: '/access', files },
     { node: 'host', signal: new AbortController().signal, unchanged: new Set([names[0]!]) },
   )

@@ -175,7 +175,8 @@ export const visibleCases: VisibleCase[] = [
   ...['/v1/isthmus/apps', '/v1/internal/isthmus/app'].map(route => ({ method: 'PUT', route, body: {}, needs: ['mesh:write'] })),
   { route: '/v1/internal/isthmus/applied', needs: ['mesh:read'] },
   { route: '/v1/internal/isthmus/applied/open', needs: ['mesh:read', 'peering:read'] },
-  ...['apply', 'applied', 'applied/import'].map(name => ({
+  { route: '/v1/internal/isthmus/applied/history', needs: ['mesh:read'] },
+  ...['apply', 'applied', 'applied/history', 'applied/import'].map(name => ({
     method: 'PUT',
     route: `/v1/internal/isthmus/${name}`,
     body: { listing: 0 },

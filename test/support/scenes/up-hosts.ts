@@ -34,6 +34,8 @@ export function hostNamed(name: string, program = cliPath) {
     run,
     must,
     pids: () => ['agent', 'gateway', 'sidecars'].map(role => Number(readFileSync(join(directory, role, 'pid'), 'utf8'))),
+    /** The next `up` runs this program. */
+    install: (path: string) => void (program = path),
     log: () => supervisor!.log(),
     stop: () => supervisor!.stop(),
     async up(...flags: string[]) {

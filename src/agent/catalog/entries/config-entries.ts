@@ -29,6 +29,9 @@ import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 import { captureMark, hasCaptureSettings } from '../../../mesh/plan/transparent.ts'
 import { VirtualIps } from '../virtual-ips.ts'
+import { currentActor } from '../../lib/actor.ts'
+import { historyWrites } from '../history-writes.ts'
+import { historyEvents } from './history-events.ts'
 import { newerFieldProblem } from './newer-fields.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
 import { routedEntries } from '../../../mesh/access/partner-access.ts'
@@ -56,6 +59,8 @@ interface ChangeOptions {
    * export is never split, because the export must not be stored without its intentions.
    */
   maySplit?: boolean
+  /** Set for the Kubernetes controller, whose changes are no revocations. */
+  leavesNoHistory?: boolean
   /** Returns further writes for the same transaction. It is called for each attempt. */
   alongside?: (() => Alongside) | undefined
 }
@@ -125,7 +130,7 @@ export class ConfigEntries {
   /** Stores the imported-services entries that `edit` returns, in one transaction. `edit` reads the stored entries by their names. */
   async changeImports(
     edit: (stored: (name: string) => ImportedServices | undefined) => ImportedServices[],
-    options: Omit<ChangeOptions, 'maySplit'> = {},
+    options: Pick<ChangeOptions, 'isDryRun' | 'alongside'> = {},
   ): Promise<void> {
     const kind = 'imported-services' as const
     await this.#change(options, view => {
@@ -183,7 +188,7 @@ export class ConfigEntries {
    * one of `revokeShares`.
    */
   async changeClaimed(compute: (view: ChangeView) => EntryChange[]): Promise<void> {
-    await this.#change({ maySplit: true }, view => {
+    await this.#change({ maySplit: true, leavesNoHistory: true }, view => {
       const entries = compute(view).map(({ kind, name, entry }) => ({
         kind,
         name,
@@ -217,7 +222,7 @@ export class ConfigEntries {
   }
 
   #changeOnce<C extends EntryChange>(
-    { isDryRun, maySplit, alongside }: ChangeOptions,
+    { isDryRun, maySplit, leavesNoHistory, alongside }: ChangeOptions,
     compute: Compute<C>,
   ): Promise<{ written: Written<C>[]; isComplete: boolean }> {
     return this.#commit('exported-services', () => {
@@ -254,7 +259,12 @@ export class ConfigEntries {
       })
       const result = { written, isComplete }
       const more = alongside?.() ?? { ops: [], compare: [] }
-      return isDryRun ? { result } : { result, ops: [...ops, ...more.ops], compare: [...compare.values(), ...more.compare] }
+      if (isDryRun) return { result }
+      const history = historyWrites(leavesNoHistory ? [] : historyEvents(entries, view, currentActor()), this.#tables)
+      const conditions = [...compare.values(), ...history.compare]
+      // Histories that do not fit go first, so that no revocation is stored without its history.
+      if (!history.isComplete) return { result: { written: [], isComplete: false }, ops: history.ops, compare: conditions }
+      return { result, ops: [...ops, ...history.ops, ...more.ops], compare: [...conditions, ...more.compare] }
     })
   }
 

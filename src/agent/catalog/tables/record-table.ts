@@ -49,6 +49,11 @@ export class RecordTable<T> {
     return this.#topics.read(this.#records.get(key), `${this.#className}/${key}`)
   }
 
+  /** The index of the whole list. */
+  get index(): number {
+    return this.#topics.read(undefined, this.#className).index
+  }
+
   /** Finds a record without returning topics, for lookups that nothing waits on. */
   find(wanted: (record: T) => boolean): T | undefined {
     for (const record of this.#records.values()) if (wanted(record)) return record

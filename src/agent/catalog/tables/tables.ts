@@ -9,6 +9,7 @@ import { listsPeers } from '../../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../../mesh/config/protocol.ts'
 import type { HealthCheck } from '../../../mesh/catalog/check.ts'
+import type { History } from '../../../mesh/records/history.ts'
 import type { Suspension } from '../../../mesh/sharing/suspension.ts'
 import type { ClusterIp, ExternalName, PodRanges, PodRecord, ServiceRoute, SharePeriod } from '../../../mesh/catalog/kubernetes.ts'
 import { restartsOf } from '../../../mesh/catalog/gateway-restarts.ts'
@@ -74,6 +75,7 @@ export class Tables {
   readonly #trustBundles: RecordTable<TrustBundle>
   readonly reservations: ReservationTable
   readonly holders: RecordTable<Holder>
+  readonly histories: RecordTable<History & { modifyIndex: number }>
   /** By node and service. */
   readonly pendingChanges: RecordTable<PendingChange & { node: string; modifyIndex: number }>
   readonly #virtualIps: RecordTable<VirtualIp>
@@ -114,6 +116,7 @@ export class Tables {
     { prefix: 'suspension/', apply: change => this.#suspensions.apply(change) },
     { prefix: 'share-period/', apply: change => this.#sharePeriods.apply(change) },
     { prefix: 'holder/', apply: change => this.holders.apply(change) },
+    { prefix: 'history/', apply: change => this.histories.apply(change) },
     { prefix: 'pending/', apply: change => this.pendingChanges.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: keys.generation(), apply: change => this.#applyGeneration(change), isWhole: true },
@@ -165,6 +168,7 @@ export class Tables {
     this.#suspensions = new RecordTable(topics, 'suspension')
     this.#sharePeriods = new RecordTable(topics, 'share-period')
     this.holders = new RecordTable(topics, 'holder')
+    this.histories = new RecordTable(topics, 'history')
     this.pendingChanges = new RecordTable(topics, 'pending')
     this.#caRoots = new RecordTable(topics, 'ca-roots')
     this.#partitions = new RecordTable(topics, partitionsTopic)
@@ -608,6 +612,7 @@ export class Tables {
       this.pendingChanges,
       this.#sharePeriods,
       this.holders,
+      this.histories,
       this.#caRoots,
       this.#partitions,
       ...this.#private,

@@ -5,6 +5,7 @@
  */
 import { pipeline } from 'node:stream'
 import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
+import { watchFiles } from '../../access/restored-files.ts'
 import { watchRestore } from '../../access/restore.ts'
 import { isEarlierCommand } from '../../earlier-command.ts'
 import { empty, json, metaHeaders, text, type Reply } from '../../reply.ts'
@@ -44,8 +45,11 @@ async function save(call: Call): Promise<Reply> {
 async function restore(call: Call): Promise<Reply> {
   refusePeer(call, shared)
   const accessNotes = watchRestore(call)
+  const fileNotes = await watchFiles({ ...call.agent, tables: call.unfiltered })
   const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
-  notes.push(...(await accessNotes()))
+  // Plan the files first, before their follower applies them.
+  const ofFiles = await fileNotes()
+  notes.push(...(await accessNotes()), ...ofFiles)
   if (isHostOfUp(call.agent.config.nodeMeta)) notes.unshift('First give the proxies of this host their restored tokens: isthmus up')
   return notes.length === 0 ? empty() : text(`${notes.join('\n')}\n`, 200)
 }

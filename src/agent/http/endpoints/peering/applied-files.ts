@@ -5,10 +5,21 @@ import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { emptyImports, type ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../mesh/records/applied-files.ts'
+import type { Authorizer } from '../../../../mesh/acl/authorizer.ts'
+import { ReportedEvent, sharedServiceOf } from '../../../../mesh/records/history.ts'
 import { importDiff, withImport, withOrigins, withoutParts } from '../../../../mesh/sharing/import-items.ts'
 import type { OpenItems } from '../../../../mesh/records/open-items.ts'
 import { isCaller } from '../../../../mesh/sharing/shares.ts'
-import { ApplyRequest, DenialRemoval, ImportEdit, applyPath, denialPath, importEditPath, openItemsPath } from '../../../../wire/apply.ts'
+import {
+  ApplyRequest,
+  DenialRemoval,
+  ImportEdit,
+  applyPath,
+  denialPath,
+  historyPath,
+  importEditPath,
+  openItemsPath,
+} from '../../../../wire/apply.ts'
 import { claimHeaders } from '../../../../wire/audit.ts'
 import type { ShareResult } from '../../../../wire/shares.ts'
 import { ownApi } from '../../../apply/own-api.ts'
@@ -55,7 +66,20 @@ async function visibleItems(call: Call): Promise<OpenItems> {
     apps: open.apps.filter(({ name, node }) => by.allows('service', 'read', name) && by.allows('node', 'read', node)),
     shares: Object.fromEntries(Object.entries(open.shares).filter(([key]) => by.allows('intention', 'read', partsOfShareKey(key).app))),
     ports: by.allows('service', 'read', hostService) ? open.ports : {},
+    histories: Object.fromEntries(Object.entries(open.histories!).filter(([id]) => mayReadHistory(by, id))),
   }
+}
+
+function mayReadHistory(by: Authorizer, id: string): boolean {
+  const service = sharedServiceOf(id)
+  return service === undefined || by.allows('intention', 'read', service)
+}
+
+/** The events of a share that the token may not read are ignored, because the plan has taken that share for closed. */
+async function remember(call: Call): Promise<Reply> {
+  const by = viewerOf(call)
+  await call.agent.appliedFiles.remember(bodyOf(call, z.array(ReportedEvent)).filter(({ id }) => mayReadHistory(by, id)))
+  return json(true)
 }
 
 async function editImport(call: Call): Promise<Reply> {
@@ -126,6 +150,21 @@ export const appliedFileRoutes: Route[] = [
     needs: permissions(readsStatus),
     what: 'returns the shares, imports and ports that are open, for the plan of `isthmus apply`',
     handler: async call => json(await visibleItems(call)),
+  },
+  {
+    method: 'GET',
+    path: historyPath,
+    needs: permission('mesh', 'read'),
+    what: 'returns a text that changes with each revocation, withdrawal and restore',
+    handler: async ({ agent }) => json(await agent.appliedFiles.version()),
+  },
+  {
+    ...writing,
+    method: 'PUT',
+    path: historyPath,
+    what: 'records the revocations and expiries that `isthmus apply` has found',
+    bodyLimit: 4 * 1024 * 1024,
+    handler: remember,
   },
   { ...writing, method: 'PUT', path: importEditPath, what: 'changes one import for `isthmus apply`', handler: editImport },
   {

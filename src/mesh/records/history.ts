@@ -1,0 +1,124 @@
+/**
+ * What a cluster remembers of one service and partner, so that the files of `isthmus apply` open nothing that was revoked or has expired,
+ * on whichever host they list it. A history restricts only files, and only the callers that are closed. It is never deleted.
+ */
+import * as z from 'zod'
+import { compareText } from '../../lib/collections/order.ts'
+import { nameKey } from '../names/service-name.ts'
+
+/** `at` is the time at which this value of `for` ends. */
+interface Expiry {
+  caller: string
+  ttl: string
+  at: string
+}
+
+/** Callers are in lower case. */
+export interface History {
+  /** See `historyId`. */
+  id: string
+  /** True once any caller was revoked or has expired. */
+  hasEnded: boolean
+  /** The callers that files may still open: they were open at each revocation, or a command has opened them since. */
+  exempt: string[]
+  /** The callers that have left a single file. Listing them there again starts anew. */
+  released: string[]
+  /** The callers that a file has closed, which is no revocation, each with the expiry that it had then. */
+  withdrawn: { caller: string; expiresAt?: string | undefined }[]
+  expiries: Expiry[]
+}
+
+/** A member of a service is shared by its export alone, so its history has only this caller. */
+export const memberCaller = '*'
+
+export const historyId = (kind: 'share' | 'import', service: string, peer: string) => nameKey(`${kind} ${service}@${peer}`)
+
+/** Returns the service of a share's history, or undefined for that of an import. */
+export const sharedServiceOf = (id: string) => /^share (.*)@/s.exec(id)?.[1]
+
+export function emptyHistory(id: string): History {
+  return { id, hasEnded: false, exempt: [], released: [], withdrawn: [], expiries: [] }
+}
+
+const name = z.string().min(1).max(600)
+const subject = { id: name, caller: name }
+
+/** The events that a run of `isthmus apply` reports, because no write of a config entry shows them. */
+export const ReportedEvent = z.discriminatedUnion('kind', [
+  z.object({ kind: z.literal('ended'), ...subject, stillOpen: z.array(z.string()) }),
+  z.object({ kind: z.literal('withdrawn'), ...subject, expiresAt: name.optional() }),
+  z.object({ kind: z.literal('released'), ...subject }),
+  z.object({ kind: z.literal('expiry'), ...subject, ttl: name, at: name }),
+])
+export type ReportedEvent = z.infer<typeof ReportedEvent>
+
+export type HistoryEvent = ReportedEvent | { kind: 'opened'; id: string; caller: string; isByFile: boolean }
+
+/** Repeating events changes nothing, because all lists are sorted. */
+export function afterEvent(history: History, event: HistoryEvent): History {
+  const caller = nameKey(event.caller)
+  const withoutCaller = (callers: readonly string[]) => callers.filter(each => each !== caller)
+  const withCaller = (callers: string[]) => (callers.includes(caller) ? callers : sorted([...callers, caller]))
+  const withdrawn = history.withdrawn.filter(each => each.caller !== caller)
+  switch (event.kind) {
+    case 'ended': {
+      const exempt = event.stillOpen.map(nameKey).filter(each => !history.hasEnded || history.exempt.includes(each))
+      return { ...history, hasEnded: true, exempt: sorted(withoutCaller(exempt)), released: withoutCaller(history.released), withdrawn }
+    }
+    case 'withdrawn':
+      return { ...history, withdrawn: sorted([...withdrawn, { caller, ...(event.expiresAt && { expiresAt: event.expiresAt }) }]) }
+    case 'released':
+      return { ...history, released: withCaller(history.released) }
+    case 'expiry': {
+      const others = history.expiries.filter(each => each.caller !== caller || each.ttl !== event.ttl)
+      return { ...history, expiries: sorted([...others, { caller, ttl: event.ttl, at: event.at }]) }
+    }
+    case 'opened': {
+      const startsAnew = !event.isByFile || history.released.includes(caller)
+      return {
+        ...history,
+        exempt: history.hasEnded ? withCaller(history.exempt) : [],
+        released: withoutCaller(history.released),
+        withdrawn,
+        expiries: history.expiries.filter(each => !startsAnew || each.caller !== caller),
+      }
+    }
+  }
+}
+
+function sorted<Item>(items: Item[]): Item[] {
+  return items.sort((a, b) => compareText(JSON.stringify(a), JSON.stringify(b)))
+}
+
+/** True if the caller falls under a revocation, or if the expiry with which it was withdrawn has passed. */
+export function isBarred(history: History, caller: string, nowMs: number): boolean {
+  const { expiresAt } = history.withdrawn.find(each => each.caller === nameKey(caller)) ?? {}
+  return (history.hasEnded && !history.exempt.includes(nameKey(caller))) || hasPassed(expiresAt, nowMs)
+}
+
+/** No share can last for less than a second. */
+export const hasPassed = (time: string | undefined, nowMs: number) => Date.parse(time ?? '') < nowMs + 1000
+
+export const isReleased = (history: History, caller: string) => history.released.includes(nameKey(caller))
+
+export const isWithdrawn = (history: History, caller: string) => history.withdrawn.some(each => each.caller === nameKey(caller))
+
+export const expiriesOf = (history: History, caller: string) => history.expiries.filter(each => each.caller === nameKey(caller))
+
+/**
+ * Returns the history after a restore: files may open only what both the replaced cluster and the backup allow. The withdrawals are those of
+ * the backup, because they describe its config entries.
+ */
+export function restoredHistory(present: History, saved = emptyHistory(present.id)): History {
+  const ended = [present, saved].filter(each => each.hasEnded)
+  const allow = (caller: string, { exempt, released }: History) => exempt.includes(caller) || released.includes(caller)
+  const isKnown = ({ caller, ttl }: Expiry) => present.expiries.some(each => each.caller === caller && each.ttl === ttl)
+  return {
+    id: present.id,
+    hasEnded: ended.length > 0,
+    exempt: ended[0]?.exempt.filter(caller => ended.every(each => each.exempt.includes(caller))) ?? [],
+    released: present.released.filter(caller => !saved.hasEnded || allow(caller, saved)),
+    withdrawn: saved.withdrawn,
+    expiries: [...saved.expiries.filter(each => !isKnown(each)), ...present.expiries],
+  }
+}

@@ -2,6 +2,7 @@
  * Prints which proxies enforce an access change, and which access is still open. The report goes to standard error, so that standard output
  * stays the same as Consul's.
  */
+import { visibleLines } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import { accessLines, readAccessHeader, type AccessReport, type Removal } from '../wire/access-report.ts'
 import type { AgentCall } from './command.ts'
@@ -11,6 +12,10 @@ type Output = Pick<AgentCall, 'context' | 'sameAgent'>
 
 export function printAccess({ context, sameAgent }: Output, reports: readonly AccessReport[]): void {
   for (const line of new Set(reports.flatMap(accessLines))) context.stderr.write(`${withFlags(line.trim(), sameAgent)}\n`)
+}
+
+export function printWarnings({ context, sameAgent }: Output, warnings: readonly string[] = []): void {
+  for (const text of warnings) context.stderr.write(`Warning: ${withFlags(visibleLines(text), sameAgent)}\n`)
 }
 
 export function printAccessHeaders(output: Output, headers: readonly string[]): void {

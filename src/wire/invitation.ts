@@ -41,6 +41,13 @@ export interface InviteResult {
   Access?: AccessReport | undefined
 }
 
+/** The response to POST /v1/peering/establish. Consul and earlier releases send neither field. */
+export interface EstablishResult {
+  Warnings?: string[] | undefined
+  /** The name under which the cluster is a peer already. While that peering exists, the new one carries no calls. */
+  OtherName?: string | undefined
+}
+
 export interface Invitation {
   /** The inviter's datacenter, spelled as a peer name. */
   inviter: string

@@ -49,7 +49,7 @@ import { PeeringStatus } from './peering-status.ts'
 import { SharedFreshness } from './shared-freshness.ts'
 import { tokenWarning } from './warnings.ts'
 import { noteWay, type WayReport } from './ways.ts'
-import { partitionOf } from '../../mesh/names/partition-name.ts'
+import { checkIssuer, dialsIssuer, type TokenIssuer } from './token-issuer.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
 import { markConverting, putGuest, refuseGuest } from './guests.ts'
 
@@ -390,23 +390,24 @@ export class Peerings {
     return this.#records.peerKeys.clear(name, acceptsRefused).finally(() => this.#askForRefusedBundles())
   }
 
-  async establish(request: EstablishRequest): Promise<void> {
+  async establish(request: EstablishRequest): Promise<TokenIssuer> {
     checkEstablishRequest(request, this.#options.enabled)
     const name = request.peerName
     const ownServerName = peeringServerName(this.#options.datacenter, this.#options.ca.trustDomain)
     const { tables, allowPlaintext } = this.#options
     const token = readToken(request.peeringToken, { ownServerName, partition: tables.partitionName, allowPlaintext })
     checkWritable(this.#options.tables.peering(name).value)
-    await this.#locks.run(name, () => this.#establish(name, token, request.meta))
+    return this.#locks.run(name, () => this.#establish(name, token, request.meta))
   }
 
-  async #establish(name: string, token: PeeringToken, meta: Record<string, string> | undefined): Promise<void> {
+  async #establish(name: string, token: PeeringToken, meta: Record<string, string> | undefined): Promise<TokenIssuer> {
     const existing = this.#options.tables.peering(name).value
     checkWritable(existing)
     refuseGuest(existing)
     if (existing && !isDialer(existing)) {
       throw invalid(`cannot create peering with name: "${name}"; there is an existing peering expecting to be dialed`)
     }
+    const issuer = await checkIssuer(name, token, this.#options.tables, this.peerKeys)
     // As in Consul, a new peering is stored with the token's fields even if the peer then refuses the token's secret. An existing peering
     // is not changed by a bad token.
     const fields = { ...fieldsOf(token), meta: meta ?? existing?.meta }
@@ -417,8 +418,7 @@ export class Peerings {
     await this.#streams.get(id)?.stop({ cancel: true })
     this.#streams.forget(id)
     // The token belongs to another cluster: delete everything imported from the previous one, including its trust domain.
-    const isSameCluster =
-      existing?.peerServerName === token.serverName && partitionOf(existing.remote.partition) === partitionOf(token.remote.partition)
+    const isSameCluster = existing !== undefined && dialsIssuer(existing, token)
     if (existing && !isSameCluster) await this.#forgetImports(name)
     const current = this.#options.tables.peering(name).value
     checkWritable(current)
@@ -432,6 +432,7 @@ export class Peerings {
     await this.#write(name, established, { ...secrets, stream: streamSecret })
     this.#needToken.delete(id)
     await this.#streams.dial(established, true)
+    return issuer
   }
 
   /**

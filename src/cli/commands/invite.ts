@@ -10,12 +10,12 @@ import { decodeText } from '../../lib/text/text-file.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../lib/version.ts'
 import { asPeerName } from '../../mesh/peering/partner-meta.ts'
-import { decodeInvitation, invitationsPath, type Invitation, type InviteResult } from '../../wire/invitation.ts'
+import { decodeInvitation, invitationsPath, type EstablishResult, type Invitation, type InviteResult } from '../../wire/invitation.ts'
 import { keyIdsOfBundle } from '../../wire/peer-keys.ts'
 import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
 import { type PartnerStatus, type Status, statusPath } from '../../wire/status.ts'
-import { printAccess } from '../access-report.ts'
-import { agentCommand, durationText, say } from '../command.ts'
+import { printAccess, printWarnings } from '../access-report.ts'
+import { type AgentCall, agentCommand, durationText, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { isMissing, printNotes } from '../known-names.ts'
 import { poll } from '../poll.ts'
@@ -59,8 +59,8 @@ export function registerInvite(program: Command, context: CliContext): void {
     .option('--renew', 'invite a present or former partner again; whoever accepts gets its shares')
     .option('--new-keys', 'like --renew, but cut the partner off now, and refuse its keys for good; use it if its host was copied')
 
-  agentCommand<AcceptFlags>(program, 'accept', "Accept a partner's invitation", context, async ({ client, args, flags }) =>
-    say(context, await accept(client, await readInvitation(args[0]!, context), flags)),
+  agentCommand<AcceptFlags>(program, 'accept', "Accept a partner's invitation", context, async call =>
+    say(context, await accept(call, await readInvitation(call.args[0]!, context), call.flags)),
   )
     .argument('<file>', 'the invitation, or - for standard input')
     .option('--name <name>', 'your name for the partner; default: the name in the invitation')
@@ -83,14 +83,21 @@ export async function readInvitation(file: string, context: CliContext): Promise
 
 /** Establishes the peering, and returns the text to print. A failure leaves no new peering behind. */
 export async function accept(
-  client: AgentClient,
+  call: Pick<AgentCall, 'client' | 'context' | 'sameAgent'>,
   invitation: Invitation,
   { name = invitation.inviter, renew }: AcceptFlags,
 ): Promise<string> {
-  const list = () => client.json<{ Name: string; State: string; PeerID?: string }[]>('GET', '/v1/peerings')
+  const { client } = call
+  const list = () => client.json<{ Name: string; State: string; PeerID?: string; PeerServerName?: string }[]>('GET', '/v1/peerings')
   const peerings = await doing('listing peerings', list())
   const same = peerings.find(each => each.PeerID === invitation.token.peerId && each.State === 'ACTIVE')
-  if (same && !(renew && same.Name === name))
+  const renewed = renew ? peerings.find(each => each.Name === name) : undefined
+  if (same && renewed && renewed.PeerServerName !== same.PeerServerName)
+    throw new UserError(
+      `The invitation comes from your peer ${same.Name}, which would replace ${name} and get its access. The invitation is still unused.\n` +
+        `To renew ${same.Name}: isthmus accept FILE --name ${same.Name} --renew`,
+    )
+  if (same && !renewed)
     return `Already connected to ${same.Name}, so nothing was changed. To use a newer invitation: isthmus accept FILE --renew`
   if (await hasRefusedKeys(client, invitation))
     throw new UserError(
@@ -105,14 +112,17 @@ export async function accept(
         `If you are sure that it comes from the same partner: isthmus accept FILE --name ${name} --renew`,
     )
   const path = apiPath`/v1/peering/${name}`
-  try {
-    await client.call('POST', '/v1/peering/establish', { body: { PeerName: name, PeeringToken: invitation.peeringToken } })
-  } catch (error) {
-    if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
-    // The confirmation of that clean-up would read as a success.
-    client.accessHeaders.length = 0
-    throw new UserError(explain(error, invitation), 1, { cause: error })
-  }
+  const body = { PeerName: name, PeeringToken: invitation.peeringToken }
+  const { Warnings, OtherName } = await client
+    .json<EstablishResult>('POST', '/v1/peering/establish', { body })
+    .catch(async (error: unknown) => {
+      if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
+      // The confirmation of that clean-up would read as a success.
+      client.accessHeaders.length = 0
+      throw new UserError(explain(error, invitation), 1, { cause: error })
+    })
+  printWarnings(call, Warnings)
+  if (OtherName) return `The invitation is accepted, as a second name for ${OtherName}.\nNext: isthmus status ${name}`
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
     return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
   const { cluster, own, partner } = await demandAcceptedKeys(client, name)

@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { partnersPath } from '../../wire/invitation.ts'
+import { type EstablishResult, partnersPath } from '../../wire/invitation.ts'
 import { copiesPath } from '../../wire/peer-keys.ts'
 import {
   agentCommand,
@@ -18,7 +18,7 @@ import {
 } from '../command.ts'
 import { apiPath } from '../../api-client/api-path.ts'
 import { offboardPath, type Removal } from '../../wire/access-report.ts'
-import { printRemoval } from '../access-report.ts'
+import { printRemoval, printWarnings } from '../access-report.ts'
 import type { CliContext } from '../context.ts'
 import { registerPeeringLimit } from './peering-limit.ts'
 import { isMissing, KnownNames, printNotes } from '../known-names.ts'
@@ -189,14 +189,15 @@ function registerEstablish(peering: Command, context: CliContext): void {
     if (!flags.peeringToken) throw new UserError('Missing the required -peering-token flag')
     const token = (await readTextValue(flags.peeringToken, 'the peering token', context)).trim()
     const body = { PeerName: name, PeeringToken: token, ...(flags.meta ? { Meta: flags.meta } : {}) }
-    const establishing = client.call('POST', '/v1/peering/establish', { body })
-    await doing(`establishing peering for ${name}`, establishing).catch((error: unknown) => {
+    const establishing = client.json<EstablishResult>('POST', '/v1/peering/establish', { body })
+    const result = await doing(`establishing peering for ${name}`, establishing).catch((error: unknown) => {
       if (!isCutShort(token)) throw error
       const exitCode = error instanceof UserError ? error.exitCode : 1
       const [first] = messageOf(error).split('\n')
       throw new UserError(`${first}; the token is incomplete: copy all of it, or generate a new one`, exitCode, { cause: error })
     })
     say(context, `Successfully established peering connection with ${name}`)
+    printWarnings(call, result.Warnings)
   })
     .option('--name <name>', 'name of the peering in this cluster')
     .option('--peering-token <token>', 'the token, @file, or - for standard input; other users can see arguments')

@@ -44,6 +44,11 @@ export function peeringServerName(datacenter: string, trustDomain: string): stri
   return `server.${datacenter}.peering.${trustDomain}`
 }
 
+/** Returns the trust domain in a `peeringServerName`, or an empty string for another name. */
+export function trustDomainOfPeeringServer(serverName: string): string {
+  return /^server\.[^.]+\.peering\.(.+)$/.exec(serverName.toLowerCase())?.[1] ?? ''
+}
+
 /** True if `sni` has the form of a peering server's name, of any cluster. */
 export function isPeeringServerName(sni: string): boolean {
   return /^server\.[a-z0-9_-]+\.peering\.[a-z0-9-]+(?:\.[a-z0-9-]+)*$/.test(sni.toLowerCase())

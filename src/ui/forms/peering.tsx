@@ -1,7 +1,7 @@
 /** The forms for the two steps of a peering: one cluster creates an invitation or a token, and the other one enters it. */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
-import type { InviteResult } from '../../wire/invitation.ts'
+import type { EstablishResult, InviteResult } from '../../wire/invitation.ts'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'
@@ -110,8 +110,8 @@ function EstablishForm(known: Known) {
   const { name, field, request } = usePeerName(known)
   const [token, setToken] = useState('')
   const run = async () => {
-    await api('POST', '/v1/peering/establish', { ...request(), PeeringToken: token.trim() })
-    finish(`Established the peering with ${name}`)
+    const { Warnings = [] } = await api<EstablishResult>('POST', '/v1/peering/establish', { ...request(), PeeringToken: token.trim() })
+    finish([`Established the peering with ${name}`, ...Warnings].join('. '))
     go('peer', { name })
   }
   return (

@@ -4,7 +4,7 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { Peering } from '../../../../mesh/peering/peering.ts'
 import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
-import { decodeInvitation } from '../../../../wire/invitation.ts'
+import { decodeInvitation, type EstablishResult } from '../../../../wire/invitation.ts'
 import { dialledAddresses } from '../../../peering/redeem-token.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
 import { blockingRead } from '../../blocking.ts'
@@ -13,6 +13,7 @@ import { empty, json, metaHeaders, noteHeader, type Reply } from '../../reply.ts
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { permission } from '../../needs.ts'
+import { establishWarnings } from './establish-warnings.ts'
 import { invitationRoute, forgetCopyRoute, updatePartnerRoute } from './invitations.ts'
 
 const shared = {
@@ -58,12 +59,13 @@ async function establish(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, EstablishRequest, decodeTexts)
   if (request.peerName === '') throw badRequest('PeerName is required in the payload when establishing a peering.')
   if (request.peeringToken === '') throw badRequest('PeeringToken is required in the payload when establishing a peering.')
-  await call.agent.peerings.establish({
+  const issuer = await call.agent.peerings.establish({
     peerName: request.peerName,
     peeringToken: /ISTHMUS\s/.test(request.peeringToken) ? decodeInvitation(request.peeringToken).peeringToken : request.peeringToken,
     meta: request.meta ?? undefined,
   })
-  return json({})
+  const warnings = establishWarnings(call, request.peerName, issuer)
+  return json({ Warnings: warnings.length > 0 ? warnings : undefined, OtherName: issuer.otherName } satisfies EstablishResult)
 }
 
 async function read(call: Call): Promise<Reply> {

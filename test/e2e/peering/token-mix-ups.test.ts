@@ -1,0 +1,60 @@
+// What `peering establish` and `accept` say to a token whose cluster is not that of the name.
+import t, { type Test } from 'tap'
+import { silentLogger, startAgent } from '../../../src/index.ts'
+import type { Status } from '../../../src/wire/status.ts'
+import { against } from '../../cli/harness.ts'
+import { until } from '../../support/until.ts'
+
+async function cluster(t: Test, datacenter: string) {
+  const flags = { datacenter, node_name: datacenter, ports: { http: 0, dns: -1, grpc: -1, grpc_tls: 0 } }
+  const agent = await startAgent({ dev: true, env: {}, flags }, { logger: silentLogger() })
+  t.teardown(() => agent.close())
+  const run = (line: string, stdin = '') => against(agent.httpUrl)(line.split(' '), stdin)
+  const must = async (line: string, stdin = '') => {
+    const { code, stdout, stderr } = await run(line, stdin)
+    if (code !== 0) throw new Error(`${datacenter}: isthmus ${line}: ${stdout}${stderr}`)
+    return stdout
+  }
+  const partners = async () => (JSON.parse(await must('status --format json')) as Status).Partners
+  const trusts = (name: string) =>
+    until(`${datacenter} trusts ${name}`, async () => (await partners()).some(each => each.Name === name && each.IsTrusted))
+  return { run, must, partners, trusts }
+}
+
+const commands = {
+  establish: {
+    issue: 'peering generate-token --name east',
+    redeem: (name: string) => `peering establish --name ${name} --peering-token -`,
+  },
+  accept: { issue: 'invite east --renew', redeem: (name: string) => `accept - --name ${name} --renew` },
+}
+
+for (const [command, { issue, redeem }] of Object.entries(commands))
+  await t.test(command, async t => {
+    const [east, west, north, stranger] = await Promise.all([
+      cluster(t, 'east'),
+      cluster(t, 'west'),
+      cluster(t, 'north'),
+      cluster(t, 'stranger'),
+    ])
+    await east.must(redeem('west'), await west.must(issue))
+    await east.must(redeem('north'), await north.must(issue))
+    await Promise.all([east.trusts('west'), east.trusts('north')])
+    await east.must('share api --with web@west')
+    await east.must('import db@west --for billing')
+
+    const token = await north.must(issue)
+    t.match(await east.run(redeem('west'), token), { code: 1, stderr: /from your peer north.*still unused/ }, 'a swap is refused')
+    t.match(await east.run(redeem('north'), token), { code: 0, stderr: /^(?!.*Warning)/s }, 'the token renews its own name')
+
+    t.match(
+      await east.run(redeem('west'), await stranger.must(issue)),
+      { code: 0, stderr: /inherits its access:\n {2}web@west may call api \(all\)\n {2}billing may call db@west\n/ },
+      'a takeover lists the inherited access',
+    )
+
+    const second = await east.run(redeem('polar'), await north.must(issue.replace('east', 'orient')))
+    t.match(second, { code: 0, stderr: /your peer north already, so polar carries no calls yet/ }, 'a second name warns')
+    await east.must(/isthmus (peering delete .*)/.exec(second.stderr)![1]!)
+    await t.resolves(east.trusts('polar'), 'the advised command makes the second name work')
+  })

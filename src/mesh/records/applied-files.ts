@@ -65,6 +65,8 @@ export const Applied = z.looseObject({
   /** The items that wait for a partner, or for an app's name to resolve. */
   waiting: names.default([]),
   leaseEndMs: z.number().default(0),
+  /** Set if the host's runs write the record every few seconds, so that a crashed one is detected before its lease ends. */
+  hasHeartbeat: z.boolean().optional(),
 })
 export type Applied = z.infer<typeof Applied>
 

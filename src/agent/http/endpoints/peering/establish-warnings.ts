@@ -21,7 +21,7 @@ export function establishWarnings(call: Call, name: string, { takesOverName, oth
     )
   if (otherName)
     warnings.push(
-      `This cluster is your peer ${otherName} already, so ${name} carries no calls yet. Delete one of the two names, and renew the other with a new token. To keep ${name}: isthmus peering delete --name ${otherName}`,
+      `This cluster is your peer ${otherName} already, so ${name} carries no calls yet. To keep the name ${otherName}, delete ${name}, and renew ${otherName} with a new token. To keep ${name} instead: isthmus peering delete --name ${otherName}`,
     )
   return warnings
 }

@@ -1,5 +1,6 @@
 /** The requests of `isthmus apply`. The command parses the files, so that they are read with its user's permissions. */
 import * as z from 'zod'
+import { visible } from '../lib/text/escaped-text.ts'
 import { ImportTerms, RequestTerms, appliedPath } from '../mesh/records/applied-files.ts'
 
 export const applyPath = '/v1/internal/isthmus/apply'
@@ -53,8 +54,20 @@ export const ListedFile = z.object({
 export type ListedFile = z.infer<typeof ListedFile>
 
 /** The content of a file or a directory. With `error`, it is unknown as a whole, and nothing may change. */
-export const Listing = z.object({ path: z.string(), error: optionalText, files: z.array(ListedFile) })
+export const Listing = z.object({
+  path: z.string(),
+  error: optionalText,
+  files: z.array(ListedFile),
+  /** The paths of the files and subfolders that seem to be meant for the directory, but are not read. */
+  skipped: names.optional(),
+})
 export type Listing = z.infer<typeof Listing>
+
+/** Describes one of the `skipped` paths. */
+export const skippedWarning = (path: string) => ({
+  text: `${visible(path)} is not read, so its items are not applied, or are withdrawn.`,
+  advice: 'Only *.yaml and *.yml files directly in the directory are read. Rename or move it; to ignore it, begin its name with a dot.',
+})
 
 /** The body of a PUT to `applyPath`. Without a listing, only the failures of the last run are cleared. */
 export const ApplyRequest = z.object({ listing: Listing.optional(), isDryRun: z.boolean().optional() })

@@ -1,5 +1,5 @@
 /** Parses and validates one file of `isthmus apply`. Its keys are named as the flags of `share` and `import` are. */
-import { statSync } from 'node:fs'
+import { existsSync, realpathSync, statSync } from 'node:fs'
 import { METHODS } from 'node:http'
 import { isIP } from 'node:net'
 import { dirname, resolve } from 'node:path'
@@ -52,8 +52,21 @@ const words = texts
   .transform(all => all.flatMap(each => each.split(',')).flatMap(each => each.trim() || []))
   .refine(all => all.length > 0, 'write a value')
   .refine(all => !all.some(each => /[\s;]/.test(each)), listAdvice)
+  .refine(all => !all.some(each => /[\uff01-\uff5e]/.test(each)), 'replace the full-width characters by ordinary ones')
 // A path may contain these characters, and splitting it would widen a share that an earlier release has applied.
 const paths = texts.refine(all => !all.some(each => /[,;\s]\//.test(each)), listAdvice)
+
+/** Matches an expiry as people write it, such as `30d`, `1h30m`, `2 weeks`, `30` or `2027-01-31`. */
+const expiryLike =
+  /^(?:(?:\d+(?:\.\d+)? ?(?:ms|[smhdwy]|(?:sec|second|min|minute|hr|hour|day|wk|week|mo|month|yr|year)s?) ?)+|\d+|\d{4}-\d\d-\d\d(?:[T ].*)?)$/i
+// The same key of a share is its lifetime.
+const callerNames = texts
+  .refine(
+    all => !all.flatMap(each => each.split(',')).some(each => expiryLike.test(each.trim())),
+    'an import does not expire, and this key names its local callers; remove it, or write a service such as web',
+  )
+  .transform((all): unknown => all)
+  .pipe(words)
 
 function asFlags(values: Record<string, string | number | string[] | undefined>): string {
   return Object.entries(values)
@@ -98,11 +111,18 @@ function readCaFile(path: string) {
 }
 
 /** The directory of the file that is being validated, and the CA files that its apps have named. */
-let current = { directory: '', caFiles: new Map<string, ReturnType<typeof readCaFile>>() }
+let current = { directory: '', caFiles: new Map<string, ReturnType<typeof readCaFile>>(), referenced: new Set<string>() }
 
 function caFileNamed(name: string) {
-  if (!current.caFiles.has(name)) current.caFiles.set(name, readCaFile(resolve(current.directory, name)))
-  return current.caFiles.get(name)!
+  const { directory, caFiles, referenced } = current
+  if (!caFiles.has(name)) {
+    const asWritten = resolve(directory, name)
+    // If the directory is a symbolic link, `..` may also mean the parent of its target.
+    const path = existsSync(asWritten) ? asWritten : resolve(realpathSync(directory), name)
+    referenced.add(asWritten).add(path)
+    caFiles.set(name, readCaFile(path))
+  }
+  return caFiles.get(name)!
 }
 
 const appItem = parsedBy(
@@ -136,7 +156,7 @@ const importItem = parsedBy(
   mapping({
     service: text.regex(/^(?:[\w.-]+\*?|\*)@(?:[\w-]+|\*)$/, 'write SERVICE@PEER'),
     listen: text.optional(),
-    for: words.optional(),
+    for: callerNames.optional(),
     host: words.optional(),
     'allow-origin': words.optional(),
     'all-peers': yesOrNo.optional(),
@@ -181,11 +201,11 @@ const accessFile = mapping({
   imports: parsedBy(listOf(importItem), imports => demandDistinct(imports, each => each.target, portOf)).default([]),
 })
 
-/** Throws an error that names the line of the first mistake. */
-export async function parseAccessFile(source: string, path: string): Promise<ListedFile> {
+/** Throws an error that names the line of the first mistake. Adds the files that the items refer to, even missing ones, to `referenced`. */
+export async function parseAccessFile(source: string, path: string, referenced = new Set<string>()): Promise<ListedFile> {
   const { value, lineOf } = await readYamlValues(source, (line, message) => new UserError(`${path}:${line}: ${message}`))
   if (Object.keys(value ?? {}).length === 0) throw new UserError(`${path} is empty. To withdraw all that it has listed, write: apps: []`)
-  current = { directory: dirname(path), caFiles: new Map() }
+  current = { directory: dirname(path), caFiles: new Map(), referenced }
   const { data, error } = accessFile.safeParse(value)
   if (data)
     return {

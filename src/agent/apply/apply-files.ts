@@ -30,9 +30,11 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
       const { path = record.applied.file, error } = listing ?? {}
       const Failures = error === undefined ? [] : [`The last state stays: ${error}`]
       // A mistake in a path that the host has never applied is no problem of the host.
-      if (isFollowed || record.applied.file === path) Object.assign(record.applied, { file: path, failures: Failures, waiting: [] })
+      if (isFollowed || record.applied.file === path)
+        Object.assign(record.applied, { file: path, failures: Failures, waiting: [], skipped: listing?.skipped })
       return { Diff: [], Warnings: [], Failures, Waiting: [], unfinishedFiles }
     }
+    record.applied.skipped = listing.skipped
     const open = await api<OpenItems>('GET', openItemsPath).catch((error: Error) => {
       if (isFollowed) record.applied.failures = [`The last state stays: ${error.message}`]
       throw error

@@ -6,10 +6,12 @@ import type { Logger } from '../../lib/log.ts'
 import type { ListedFile } from '../../wire/apply.ts'
 import { applyFiles } from './apply-files.ts'
 import type { OwnApi } from './own-api.ts'
-import { readListing, versionOf } from './read-files.ts'
+import { readListing, skippedAt, versionOf } from './read-files.ts'
 
 /** The files are polled, because Kubernetes and editors replace them or their directory. */
 const pollMs = 1000
+/** The search for skipped files costs more than a poll, and no access depends on it. */
+const pollsPerSearch = 5
 const retryMs = { first: 2000, longest: 30_000 }
 
 export interface FollowerOptions {
@@ -26,6 +28,9 @@ export class FileFollower {
   readonly #polling: Promise<void>
   /** The content of the files whose items were all applied. */
   #applied = new Map<string, ListedFile>()
+  /** The files that the items referred to at the last reading. A change of this set changes the version too, so no write is missed. */
+  #referenced = new Set<string>()
+  #skipped: string[] = []
   #last = { version: '', problems: '', waitMs: 0, retryAtMs: Infinity }
   #run: { stop: AbortController; done: Promise<void> } | undefined
 
@@ -43,10 +48,12 @@ export class FileFollower {
 
   async #poll(): Promise<void> {
     let seen: string | undefined
+    let polls = 0
     const look = async () => {
       const path = this.#options.path()
       if (path === undefined) return this.#stopRun()
-      const [before, version] = [seen, await versionOf(path)]
+      if (++polls % pollsPerSearch === 0 && !isSameJson(await skippedAt(path), this.#skipped)) this.#last.retryAtMs = 0
+      const [before, version] = [seen, await versionOf(path, this.#referenced)]
       seen = version
       // A file that is still being written may lack the lines that limit a share.
       if (version !== before || (version === this.#last.version && performance.now() < this.#last.retryAtMs)) return
@@ -80,8 +87,13 @@ export class FileFollower {
   /** Returns the problems that a retry may solve. */
   async #applyOnce(path: string, version: string, signal: AbortSignal): Promise<string[]> {
     const { api, node, logger } = this.#options
-    const listing = await readListing(path)
-    if ((await versionOf(path)) !== version) return [`${path} has changed while it was read.`]
+    const referenced = new Set<string>()
+    const listing = await readListing(path, referenced)
+    if ((await versionOf(path, this.#referenced)) !== version) return [`${path} has changed while it was read.`]
+    this.#referenced = referenced
+    for (const each of listing.skipped)
+      if (!this.#skipped.includes(each)) logger.warn({ path: each }, 'this is not read, so its items are not applied, or are withdrawn')
+    this.#skipped = listing.skipped
     const unchanged = new Set(listing.files.flatMap(file => (isSameJson(file, this.#applied.get(file.path)) ? file.path : [])))
     const { Diff, Warnings, Failures, Waiting, unfinishedFiles } = await applyFiles(api, listing, {
       node,

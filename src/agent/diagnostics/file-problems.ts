@@ -11,6 +11,7 @@ import {
   peerOf,
 } from '../../mesh/records/applied-files.ts'
 import { type OpenItems, type OpenShare, hasImportTerms, hasTerms, recordedCallers } from '../../mesh/records/open-items.ts'
+import { skippedWarning } from '../../wire/apply.ts'
 import { openItems } from '../sharing/open-items.ts'
 import type { TrafficScene } from '../traffic/traffic-rows.ts'
 import type { Found } from './problems.ts'
@@ -21,6 +22,8 @@ export function* fileProblems(entries: readonly AppliedEntry[], scene: TrafficSc
     const advice = `Unless "up --apply" follows the file, afterwards run on ${node}: isthmus apply ${shellWord(applied.file)}`
     for (const text of applied.failures) yield { kind: 'file-failed', severity: 'critical', text, advice: `Correct that. ${advice}` }
     for (const text of applied.waiting) yield { kind: 'file-waiting', text, advice: `Add what is missing. ${advice}` }
+    for (const { text, advice: remedy } of applied.skipped?.map(skippedWarning) ?? [])
+      yield { kind: 'file-skipped', text, advice: `${remedy} ${advice}` }
     // A run in progress records an item before it opens it, and closes it before it forgets it.
     if (applied.leaseEndMs > scene.nowMs) continue
     open ??= openItems(scene.tables, scene.datacenter)

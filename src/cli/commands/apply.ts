@@ -1,5 +1,6 @@
 /** `isthmus apply`: makes files say which apps a host shares, and what it imports. The agent does the work (agent/apply/README.md). */
 import type { Command } from 'commander'
+import { realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { readListing } from '../../agent/apply/read-files.ts'
 import type { AgentClient } from '../../api-client/client.ts'
@@ -7,8 +8,9 @@ import { visibleLines } from '../../lib/text/escaped-text.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
-import { type ApplyRequest, type ApplyResult, type Listing, applyPath } from '../../wire/apply.ts'
+import { type ApplyRequest, type ApplyResult, type Listing, applyPath, skippedWarning } from '../../wire/apply.ts'
 import { type Status, statusPath } from '../../wire/status.ts'
+import { printWarnings } from '../access-report.ts'
 import { agentCommand, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { hostOperation } from '../host-operation.ts'
@@ -18,11 +20,12 @@ export function registerApply(program: Command, context: CliContext): void {
   const summary = 'Share and import what a YAML file or a directory lists'
   agentCommand<{ dryRun?: boolean }>(program, 'apply <path>', summary, context, async call => {
     const { client, args, flags } = call
-    const path = resolve(args[0]!)
+    const given = absolutePath(args[0]!, context)
     const followed = hostOfClient(client, context)?.settings.apply
+    const path = followed && isSameTarget(followed, given) ? followed : given
     if (followed && followed !== path && !flags.dryRun)
       throw new UserError(`This host follows ${followed}. Edit that, or change to this path: isthmus up --apply ${shellWord(path)}`)
-    const listing = await readListing(path)
+    const listing = await readAndWarn(path, context)
     const applying = requestApply(call, { listing, isDryRun: flags.dryRun })
     if (listing.error !== undefined) {
       // The agent only records the mistake, so that `check` fails until it is corrected.
@@ -37,6 +40,31 @@ export function registerApply(program: Command, context: CliContext): void {
   })
     .option('--dry-run', 'show the changes without making them')
     .addHelpText('after', '\nA host has one file or directory. Applying another path withdraws the items that only the former one lists.')
+}
+
+/**
+ * Keeps the symbolic links by which the shell has reached the working directory, which `resolve` alone would replace by their present
+ * targets. A deployment may switch such a link later.
+ */
+export function absolutePath(path: string, { env }: CliContext): string {
+  const logical = resolve(env['PWD'] ?? '', path)
+  return isSameTarget(logical, resolve(path)) ? logical : resolve(path)
+}
+
+export function isSameTarget(one: string, other: string): boolean {
+  try {
+    return realpathSync(one) === realpathSync(other)
+  } catch {
+    return false
+  }
+}
+
+/** Reads the files, and warns of those that are skipped. */
+export async function readAndWarn(path: string, context: CliContext): Promise<Listing> {
+  const listing = await readListing(path)
+  const warnings = listing.skipped.map(skippedWarning).map(each => `${each.text} ${each.advice}`)
+  printWarnings({ context, sameAgent: '' }, warnings)
+  return listing
 }
 
 /** A first run with many items takes minutes, so the request has no timeout. Each of its steps has one. */

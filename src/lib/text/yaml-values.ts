@@ -1,6 +1,7 @@
 /** Turns a YAML document into plain values, in a time that is bounded by its size, and without blocking the process for long. */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { CST, Document, LineCounter, Node } from 'yaml'
+import { visible } from './escaped-text.ts'
 import { loadYaml } from './yaml-on-demand.ts'
 
 const limits = {
@@ -12,6 +13,9 @@ const limits = {
   /** The number of tokens that are parsed in one turn of the event loop. */
   tokensPerTurn: 2000,
 } as const
+
+/** Editors may show these characters as line breaks. The library does not, so a comment would swallow the text after them. */
+const falseLineBreak = /[\r\v\f\x85\u2028\u2029](?=[ \t]*\S)/
 
 export interface YamlValues {
   /** Every scalar is a string, so quotes make no difference. */
@@ -26,8 +30,16 @@ export async function readYamlValues(source: string, mistake: (line: number, mes
   const lines = new Lines()
   const mistakeAt = (offset: number, message: string) => mistake(lines.linePos(offset).line, message)
   const [document, second] = compose(await tokensOf(source, lines), source.length)
+  const falseBreak = falseLineBreak.exec(source)
+  if (falseBreak) {
+    const name = falseBreak[0] === '\r' ? 'a carriage return without a line feed' : `the character ${visible(falseBreak[0])}`
+    throw mistakeAt(falseBreak.index, `this line has ${name}, which does not end it; save the file with LF or CRLF line endings`)
+  }
   const [error] = document!.errors
-  if (error) throw mistakeAt(error.pos[0], error.message)
+  if (error) {
+    const hasNoBreakSpace = source.split('\n')[lines.linePos(error.pos[0]).line - 1]?.includes('\u00a0')
+    throw mistakeAt(error.pos[0], `${error.message}${hasNoBreakSpace ? '; replace the no-break spaces in this line by ordinary ones' : ''}`)
+  }
   if (second) throw mistakeAt(second.range![0], 'write one document, without this "---"')
   const lineOf = (path: readonly PropertyKey[], key?: string) => {
     const node = path.map((_, at) => document!.getIn(path.slice(0, at + 1), true)).findLast(isNode) ?? document!.contents
@@ -76,6 +88,8 @@ function valuesOf(document: Document, mistake: (offset: number, message: string)
       if (size === undefined) throw refusal('put quotes around a value that begins with *, or define that anchor before it')
       return size
     }
+    // The library ignores an unknown tag, and would read `!env HOST` as `HOST`.
+    if (node.tag?.startsWith('!')) throw refusal(`remove the tag ${node.tag}, or put quotes around a value that begins with !`)
     if (isScalar(node)) {
       if (node.type === 'PLAIN' && /^(?:~|null|Null|NULL)$/.test(node.source!)) node.value = ''
       return node.source?.length ?? 0

@@ -64,6 +64,8 @@ export const Applied = z.looseObject({
   failures: names.default([]),
   /** The items that wait for a partner, or for an app's name to resolve. */
   waiting: names.default([]),
+  /** The files and subfolders that seem to be meant for the directory, but are not read. */
+  skipped: names.optional(),
   leaseEndMs: z.number().default(0),
   /** Set if the host's runs write the record every few seconds, so that a crashed one is detected before its lease ends. */
   hasHeartbeat: z.boolean().optional(),

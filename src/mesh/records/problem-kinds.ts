@@ -78,6 +78,7 @@ const rows = {
   'peer-pending': { section: 'peer' },
   'update-lost': { section: 'peer' },
   'file-failed': { section: 'shares' },
+  'file-skipped': { section: 'shares' },
   'file-waiting': { section: 'shares' },
   'file-differs': { section: 'shares' },
   'share-ended': { section: 'shares' },

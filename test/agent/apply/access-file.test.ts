@@ -22,6 +22,7 @@ void t.test('the way of saving makes no difference', async t => {
     crlf: text.replaceAll('\n', '\r\n'),
     bom: `\uFEFF${text}`,
     utf16: Buffer.from(`\uFEFF${text}`, 'utf16le'),
+    doubledCr: text.replaceAll('\n', '\r\r\n'),
     quoted: text.replace('5432', '"5432"'),
     list: text.replace('/v1', '[/v1]'),
   }
@@ -59,10 +60,25 @@ void t.test('a mistake is named with its line', async t => {
     ['listen: 5432', 'all-peers: true', /^f:9: .*all-peers needs/],
     ['listen: 5432', 'host: 192.0.2.1', /^f:9: .*is an IP address/],
     ['app: http://localhost:3000', 'source-address: host', /^f:2: .*needs the key app/],
+    ['globex]\n', 'globex] # both\r', /^f:5: this line has a carriage return without a line feed/],
+    ['globex]\n', 'globex] # both\u2028', /^f:5: this line has the character \\u2028/],
+    ['name: api', 'name:\u00a0api', /^f:2: .*no-break spaces/],
+    ['listen: 5432', 'for: \uff13\uff10d', /^f:10: for: .*full-width/],
+    ['/v1', '!not /v1', /^f:6: remove the tag !not/],
+    ...['30d', '1h30m', '2 weeks', '30', '2027-01-31', '[web, 12H]', 'web,30d'].map((value): [string, string, RegExp] => [
+      'listen: 5432',
+      `for: ${value}`,
+      /^f:10: for: an import does not expire/,
+    ]),
     [/.*/s, '# nothing', /is empty.*apps: \[\]/],
     [/.*/s, 'apps:', /^f:1: apps: write a list/],
   ]
   for (const [from, to, message] of mistakes) await t.rejects(parse(text.replace(from, to)), message, to)
+})
+
+void t.test('the name of a caller may begin with a digit', async t => {
+  const { imports } = await parse('imports: [{ service: db@acme, for: [2fa, 3d-render] }]')
+  t.same(imports[0]!.terms.callers, ['2fa', '3d-render'])
 })
 
 void t.test('one anchor serves 1,000 customers, and the expansion is limited', async t => {

@@ -1,9 +1,10 @@
 /** The flag `--apply` of `isthmus up`. The agent follows later changes (agent/apply/follow-files.ts). */
-import { resolve } from 'node:path'
+import { isAbsolute } from 'node:path'
 import { readListing } from '../../../agent/apply/read-files.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { printApplied, requestApply } from '../apply.ts'
+import { printNotes } from '../../known-names.ts'
+import { absolutePath, isSameTarget, printApplied, readAndWarn, requestApply } from '../apply.ts'
 import type { Phases, Up } from './step.ts'
 
 /** EX_TEMPFAIL of sysexits.h: the host runs, but an item of its file is not applied. scripts/release/hooks.sh tests for it. */
@@ -11,8 +12,11 @@ export const unappliedExitCode = 75
 
 export async function followedFileStep(up: Up<{ apply?: string | false }>): Promise<Phases> {
   const { host, runner, flags, context, former } = up
-  const path = flags.apply === undefined ? former.apply : flags.apply === false ? undefined : resolve(flags.apply)
+  const path = flags.apply === undefined ? former.apply : flags.apply === false ? undefined : absolutePath(flags.apply, context)
   host.settings.apply = path
+  // sudo removes $PWD, so a link in the working directory's path cannot be known.
+  if (flags.apply && !isAbsolute(flags.apply) && !isSameTarget(context.env['PWD'] ?? '/', '.'))
+    printNotes(context, [`this host follows ${path}. To follow a symbolic link that leads there, give --apply the link's absolute path.`])
   if (path !== undefined) {
     try {
       const { error, files } = await readListing(path)
@@ -26,7 +30,7 @@ export async function followedFileStep(up: Up<{ apply?: string | false }>): Prom
   }
   const apply = async () => {
     const call = { client: host.client(), sameAgent: '' }
-    if (path !== undefined) printApplied(await requestApply(call, { listing: await readListing(path) }), context)
+    if (path !== undefined) printApplied(await requestApply(call, { listing: await readAndWarn(path, context) }), context)
     else if (former.apply) await requestApply(call, {})
   }
   // A failed item must not undo the host, because its invitation is used up.

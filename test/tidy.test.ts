@@ -311,6 +311,7 @@ const table: Row[] = [
       'src/wire/guests.ts',
       'src/wire/field-names.ts',
       'src/wire/imports.ts',
+      'src/wire/import-requests.ts',
       'src/wire/invitation.ts',
       'src/wire/status.ts',
       'src/wire/access-report.ts',

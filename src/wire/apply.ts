@@ -67,7 +67,7 @@ export interface ApplyResult {
   Waiting: string[]
 }
 
-/** The body of a PUT to `importEditPath`. `origins` replaces the import's list. */
+/** The body of a PUT to `importEditPath`. It has either `remove` or `add`. `origins` replaces the import's list. */
 export const ImportEdit = z.object({
   target,
   isForAllPeers: z.boolean().optional(),

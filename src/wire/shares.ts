@@ -5,6 +5,7 @@
 import * as z from 'zod'
 import { duration } from '../lib/shape.ts'
 import { Quota } from '../mesh/config/quotas.ts'
+import type { Diffed } from '../mesh/sharing/differences.ts'
 import type { AccessReport } from './access-report.ts'
 import { type ShareState, hasExpired } from '../mesh/sharing/share-state.ts'
 
@@ -41,9 +42,7 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
 export type ShareRequest = z.infer<typeof ShareRequest>
 
 /** The response to a PUT or DELETE. */
-export interface ShareResult {
-  /** Lines that begin with `+` or `-`. Empty if nothing changes. */
-  Diff: string[]
+export interface ShareResult extends Diffed {
   Warnings: string[]
   /** The services, callers and peers of a DELETE for which nothing was revoked. */
   Unmatched?: string[]

@@ -2,8 +2,9 @@
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
-import { type Applied, partsOfShareKey } from '../../mesh/records/applied-files.ts'
+import { type Applied, partsOfShareKey, shareKey } from '../../mesh/records/applied-files.ts'
 import { type OpenItems, recordedCallers } from '../../mesh/records/open-items.ts'
+import { diffLine } from '../../mesh/sharing/differences.ts'
 import { type ImportEdit, denialPath, importEditPath, openItemsPath } from '../../wire/apply.ts'
 import { appsPath, portsPath } from '../../wire/apps.ts'
 import { type ShareResult, sharesPath } from '../../wire/shares.ts'
@@ -26,6 +27,8 @@ export class Execution {
   readonly #record: OpenRecord
   readonly #isDryRun: boolean
   readonly #done = new Set<Step>()
+  /** The lines of `diff` that add a denial, by the key of the share. */
+  readonly #denials = new Map<string, string>()
 
   constructor(api: OwnApi, record: OpenRecord, isDryRun: boolean) {
     this.#api = api
@@ -92,11 +95,11 @@ export class Execution {
       this.warnings.add(messageOf(error))
     })
     if (!result) return undefined
-    const { Diff, Warnings, Access } = result
-    if (step.kind === 'remove-denial') {
-      const { app, caller } = partsOfShareKey(step.key)
-      this.diff.delete(`+ service-intentions/${app}: ${caller} (denied)`)
-    }
+    const { Diff, Changes = [], Warnings, Access } = result
+    for (const each of Changes)
+      if (each.Kind === 'service-intentions' && each.Action === 'add' && each.IsDenial)
+        this.#denials.set(shareKey(each.Name, `${each.Caller}@${each.Peer}`), diffLine(each))
+    if (step.kind === 'remove-denial') this.diff.delete(this.#denials.get(step.key) ?? '')
     for (const line of Diff) this.diff.add(line)
     const doubts = [...(Access?.Unconfirmed ?? []), ...(Access?.Open ?? [])].map(each => `${each.Text} ${each.Advice}`)
     if (Diff.length > 0) for (const text of [...Warnings, ...doubts]) this.warnings.add(text)

@@ -8,10 +8,11 @@ import { type App, portLine, registeredTrust, shownAppUrl } from '../../mesh/cat
 import type { ProxyConfig } from '../../mesh/catalog/service.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { hostSource, sourceAddressOf } from '../../mesh/catalog/source-address.ts'
+import type { Statement } from '../../mesh/sharing/differences.ts'
 import { addressesOf } from './local-port.ts'
 import type { ManagedServices } from './managed-services.ts'
 
-export function appLines(name: string, proxy: ProxyConfig, protocol: string): string[] {
+export function appStatements(name: string, proxy: ProxyConfig, protocol: string): Statement[] {
   const [{ ca, serverName }, source] = [registeredTrust(proxy), sourceAddressOf(proxy)]
   const lines = [
     shownAppUrl(proxy, protocol),
@@ -19,7 +20,7 @@ export function appLines(name: string, proxy: ProxyConfig, protocol: string): st
     serverName && `verified as ${serverName}`,
     source && source !== hostSource && `dialled from ${source}`,
   ]
-  return lines.filter(Boolean).map(line => `app ${name}: ${line}`)
+  return lines.flatMap((Text): Statement[] => (Text ? [{ Kind: 'app', Name: name, Service: name, Text }] : []))
 }
 
 function shownCertificates(pems: string): string {

@@ -10,6 +10,8 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/internal/isthmus/app': 'share',
   'DELETE /v1/isthmus/apps': 'remove-app',
   'PUT /v1/internal/isthmus/app-removal': 'remove-app',
+  'PUT /v1/isthmus/imports': 'import',
+  'DELETE /v1/isthmus/imports': 'unimport',
   'PUT /v1/isthmus/ports': 'import',
   'PUT /v1/internal/isthmus/port': 'import',
   'PUT /v1/internal/isthmus/port-number': 'import',

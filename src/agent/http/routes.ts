@@ -32,7 +32,7 @@ import type { Route } from './route.ts'
 import { sessionRoutes } from './endpoints/kv/session.ts'
 import { evictRoute } from './endpoints/operator/evict.ts'
 import { resolveRoute } from './endpoints/catalog/resolve.ts'
-import { importsRoute } from './endpoints/peering/imports.ts'
+import { importRoutes } from './endpoints/peering/imports.ts'
 import { offboardRoute } from './endpoints/peering/offboard.ts'
 import { shareRoutes } from './endpoints/peering/shares.ts'
 import { snapshotRoutes } from './endpoints/operator/snapshot.ts'
@@ -66,7 +66,7 @@ export const routes: readonly Route[] = [
   ...appliedFileRoutes,
   ...guestRoutes,
   offboardRoute,
-  importsRoute,
+  ...importRoutes,
   resolveRoute,
   partnerStatusRoute,
   evictRoute,

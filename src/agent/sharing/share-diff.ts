@@ -1,5 +1,6 @@
-/** Describes a change of shares as the lines that it removes from and adds to config entries. */
-import { lineDiff } from '../../lib/text/line-diff.ts'
+/** Describes a change of shares as the statements that it removes from and adds to config entries. */
+import type { EntryOf } from '../../mesh/config/config-entry.ts'
+import { type Difference, type Statement, differences } from '../../mesh/sharing/differences.ts'
 import type { ShareChange } from '../catalog/entries/config-entries.ts'
 import { changedRules, rulesOf } from '../../mesh/access/open-access.ts'
 import { isInAuditMode } from '../../mesh/authorization/intention-sources.ts'
@@ -12,34 +13,44 @@ import { type ShareEntry, accessText, grantsAccess } from '../../mesh/sharing/sh
 import type { Suspension } from '../../mesh/sharing/suspension.ts'
 import { termsLine } from '../../mesh/sharing/terms-line.ts'
 
-export function diffOf(changes: readonly ShareChange[]): string[] {
-  return changes.flatMap(each => {
-    const [before, after] = withChangedPeers(each.before, each.after)
-    const named = (entry: ShareEntry) => linesOf(entry).map(line => `${after.kind}/${after.name}: ${line}`)
-    return lineDiff(before ? named(before) : [], named(after))
+export function diffOf(changes: readonly ShareChange[]): Difference[] {
+  return changes.flatMap(change => {
+    const [before, after] = withChangedPeers(change.before, change.after)
+    const statements = (entry: ShareEntry) => factsOf(entry).map(each => ({ Kind: after.kind, Name: after.name, ...each }))
+    return differences(before ? statements(before) : [], statements(after))
   })
 }
 
-function linesOf(entry: ShareEntry): string[] {
+function factsOf(entry: ShareEntry): Omit<Statement, 'Kind' | 'Name'>[] {
   if (entry.kind === 'exported-services')
-    return entry.services.flatMap(({ name, consumers }) => consumers.flatMap(({ peer }) => (peer ? `${name} to ${peer}` : [])))
+    return entry.services.flatMap(({ name, consumers }) =>
+      consumers.flatMap(({ peer }) => (peer ? { Service: name, Peer: peer, Text: `${name} to ${peer}` } : [])),
+    )
+  if (entry.kind !== 'service-intentions') return settingsOf(entry).map(Text => ({ Service: entry.name, Text }))
+  return entry.sources.map(source => {
+    const requests = isInAuditMode(entry) && isRevocation(source) ? 'denied, also in audit mode' : accessText(source)
+    const quota = quotaText(source.limits)
+    return {
+      Service: entry.name,
+      Peer: source.peer ?? '',
+      Caller: source.name,
+      IsDenial: source.action === 'deny',
+      Text: `${source.name}@${source.peer} (${termsLine(requests, quota && `${quota} per instance`, source.expiresAt)})`,
+    }
+  })
+}
+
+function settingsOf(entry: EntryOf<'service-defaults' | 'service-resolver'>): string[] {
   if (entry.kind === 'service-defaults')
     return [
       `protocol ${entry.protocol || 'tcp'}`,
       ...(hostHeaderOf(entry) ? [`Host header ${hostHeaderOf(entry)}, for all callers`] : []),
       ...(omitsCerts(entry) ? ['x-forwarded-client-cert without certificates'] : []),
     ]
-  if (entry.kind === 'service-resolver') {
-    const { redirect, subsets = {} } = entry
-    return redirect
-      ? [`redirect to the subset ${redirect.serviceSubset} of ${redirect.service}`]
-      : Object.keys(subsets).map(each => `subset ${each}`)
-  }
-  return entry.sources.map(source => {
-    const requests = isInAuditMode(entry) && isRevocation(source) ? 'denied, also in audit mode' : accessText(source)
-    const quota = quotaText(source.limits)
-    return `${source.name}@${source.peer} (${termsLine(requests, quota && `${quota} per instance`, source.expiresAt)})`
-  })
+  const { redirect, subsets = {} } = entry
+  return redirect
+    ? [`redirect to the subset ${redirect.serviceSubset} of ${redirect.service}`]
+    : Object.keys(subsets).map(each => `subset ${each}`)
 }
 
 /** True if the change has replaced terms that allowed calls. */
@@ -49,6 +60,6 @@ export function replacesTerms(change: ShareChange): boolean {
   return changedRules(rulesOf([after]), rulesOf([before])).some(each => grantsAccess(each.source))
 }
 
-export function suspensionLine({ peer, services }: Suspension): string {
-  return `suspension/${peer}: no Kubernetes resource shares ${services?.join(', ') ?? 'a service'}`
+export function suspensionStatement({ peer, services }: Suspension): Statement {
+  return { Kind: 'suspension', Name: peer, Peer: peer, Text: `no Kubernetes resource shares ${services?.join(', ') ?? 'a service'}` }
 }

@@ -1,4 +1,4 @@
-/** The checks of `isthmus import --allow-origin`: it alone changes no caller's access, and an empty value leaves no web page admitted. */
+/** Checks that `isthmus import --allow-origin ''` has left no web page admitted. */
 import { apiPath } from '../../api-client/api-path.ts'
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
@@ -7,39 +7,21 @@ import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { decode } from '../../lib/shape.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { coversCall, importEntryOf, mayImport, originListsOf } from '../../mesh/authorization/imports.ts'
+import { originListsOf } from '../../mesh/authorization/imports.ts'
 import { allowedOrigins, portTarget } from '../../mesh/catalog/managed-service.ts'
 import { Upstream } from '../../mesh/catalog/service.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
-import { emptyImports, type ImportedService, type ImportedServices } from '../../mesh/config/imported-services.ts'
+import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import { pagesText } from '../../mesh/match/allowed-origin.ts'
 import { coversService, servicesOverlap } from '../../mesh/names/imported-hosts.ts'
 import { sidecarId } from '../../mesh/names/service-name.ts'
-import type { ImportFlags, Targets } from './import-entries.ts'
+import type { ImportTarget } from '../../mesh/sharing/import-items.ts'
+import { readImportEntries } from './import-requests.ts'
 
-/** Throws unless origins can be stored for the service without a new import, and without ending one. */
-export function demandImported(entries: readonly ImportedServices[], service: string, peer: string, { allPeers }: ImportFlags): void {
-  const entry = importEntryOf(entries, peer)
-  if (!entry || !mayImport(entries, hostService, service, peer))
-    throw new UserError(
-      `Nothing was changed: web pages call as ${hostService}, for which ${service}@${peer} is not imported. To import it, add: --for ${hostService}`,
-    )
-  if (peer === '*' && !allPeers && !entry.services.some(each => coversCall(each, hostService, service)))
-    throw new UserError(`Nothing was changed: ${service} is imported from all peers, so add: --all-peers`)
-  const withOwnEntry = [emptyImports(peer), ...entries]
-  const wouldEnd = ({ name, callers }: ImportedService) =>
-    callers.some(caller => mayImport(entries, caller, name, peer) && !mayImport(withOwnEntry, caller, name, peer))
-  if (entry.name !== peer && entry.services.some(wouldEnd))
-    throw new UserError(
-      `Nothing was changed: an import of its own would end the imports of '*' for ${peer}. To accept that, add --for ${hostService}. ` +
-        'To keep them, first repeat them with --all-peers.',
-    )
-}
-
-/** Throws if an import or a port of the agent's host still admits web pages to one of the services, which are listed by peer. */
-export async function demandNoOrigins(client: AgentClient, entries: readonly ImportedServices[], targets: Targets): Promise<void> {
-  const ports = await portsOfHost(client)
-  const staying = [...targets].flatMap(([peer, services]) => [
+/** Throws if an import or a port of the agent's host still admits web pages to one of the services. */
+export async function demandNoOrigins(client: AgentClient, targets: readonly ImportTarget[]): Promise<void> {
+  const [entries, ports] = await Promise.all([readImportEntries(client), portsOfHost(client)])
+  const staying = targets.flatMap(({ peer, services }) => [
     ...services.flatMap(service => ofImports(entries, peer, service)),
     ...ports
       .filter(port => [port.destinationPeer, '*'].includes(peer) && services.some(each => coversService(each, port.destinationName)))

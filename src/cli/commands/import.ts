@@ -1,20 +1,15 @@
 /** `isthmus import` and `isthmus unimport`: decide which local services may call a peer's services, and under which host names. */
 import type { Command } from 'commander'
-import { listed } from '../../lib/text/listed.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { exceptionsOf, mayImport, reopenCommand } from '../../mesh/authorization/imports.ts'
-import { emptyImports, type ImportedService, type ImportException } from '../../mesh/config/imported-services.ts'
-import { validOrigin } from '../../mesh/match/allowed-origin.ts'
-import { coversService, servicesOverlap } from '../../mesh/names/imported-hosts.ts'
-import { coveringImports, withImport, withOrigins } from '../../mesh/sharing/import-items.ts'
-import { readAccessHeader } from '../../wire/access-report.ts'
+import { type ImportTarget, readImportTargets } from '../../mesh/sharing/import-items.ts'
 import { agentCommand, commaSeparated, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
-import { ImportEntries, targetsOf, unconfirmedText, type ImportFlags, type Targets } from './import-entries.ts'
+import { removeOriginsAtEarlierAgent } from './import-earlier-agent.ts'
 import { listImports, unsharedNotes } from './import-list.ts'
-import { demandImported, demandNoOrigins } from './import-origins.ts'
+import { demandNoOrigins } from './import-origins.ts'
 import { openPort } from './import-ports.ts'
+import { type ImportFlags, namedServices, printImportResult, requestImports, unconfirmedText } from './import-requests.ts'
 import { unimport } from './unimport.ts'
 import { reportNames } from './up/names/import-names.ts'
 
@@ -65,11 +60,17 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
   const { flags, args, client, context } = call
   const given = flags.for ?? flags.host ?? flags.listen ?? flags.allowOrigin
   if ((given ?? flags.allPeers ?? flags.dryRun) === undefined) return listImports(call)
-  const targets = targetsOf(args)
-  if (flags.allPeers && !given && targets.size > 0 && !targets.has('*')) return endExceptions(call, targets)
+  const targets = readImportTargets(namedServices(args))
+  const ofPeers = targets.filter(each => each.peer !== '*')
+  const peers = ofPeers.map(each => each.peer)
+  const known = new KnownNames(client)
+  if (flags.allPeers && !given && targets.length > 0 && ofPeers.length === targets.length) {
+    await storeImports(call, targets, 'There is no such exception')
+    return printNotes(context, await known.peeringNotes(peers))
+  }
   if (flags.allPeers && (flags.host ?? flags.listen) !== undefined)
     throw new UserError('A host name or a port leads to one peer. Leave out --all-peers, and name that peer: SERVICE@PEER')
-  if (flags.allPeers && (!given || targets.size > 1 || !targets.has('*')))
+  if (flags.allPeers && (!given || targets.length === 0 || ofPeers.length > 0))
     throw new UserError(
       "Write it as: isthmus import 'SERVICE@*' --for CALLER --all-peers, where the caller of this host's programs is host. To undo unimport for one peer: isthmus import SERVICE@PEER --all-peers",
     )
@@ -77,64 +78,25 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
     throw new UserError(
       'Write it as: isthmus import SERVICE@PEER... --for SERVICE [--host HOST], or: isthmus import SERVICE@PEER --listen PORT',
     )
-  const isEnforced = flags.listen === undefined ? await storeImports(call, targets) : await openPort(call, targets)
-  const known = new KnownNames(client)
-  const peers = [...targets.keys()].filter(each => each !== '*')
+  const ifUnchanged = flags.for || flags.host ? 'Already imported' : 'Nothing was changed'
+  const isEnforced = flags.listen === undefined ? await storeImports(call, targets, ifUnchanged) : await openPort(call, targets)
   printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
-  for (const peer of peers) printNotes(context, await unsharedNotes(client, peer, targets.get(peer)!))
+  for (const { peer, services } of ofPeers) printNotes(context, await unsharedNotes(client, peer, services))
   if (!flags.dryRun && (flags.for ?? flags.host ?? flags.listen)) await reportNames(call, targets)
   if (flags.allowOrigin?.length !== 0 || flags.dryRun) return
-  await demandNoOrigins(client, (await ImportEntries.read(call)).all, targets)
+  await demandNoOrigins(client, targets)
   if (!isEnforced) throw new UserError(unconfirmedText)
 }
 
 /** Returns false if a proxy has not confirmed the change. */
-async function storeImports(call: AgentCall<ImportFlags>, targets: Targets): Promise<boolean> {
-  const { flags, client, context } = call
-  const origins = flags.allowOrigin?.map(validOrigin)
-  const isOnlyOrigins = !flags.for && !flags.host
-  const entries = await ImportEntries.read(call)
-  const list = flags.allPeers ? 'allPeers' : 'services'
-  if (isOnlyOrigins && origins?.length)
-    for (const [peer, services] of targets) for (const service of services) demandImported(entries.all, service, peer, flags)
-  const added = (items: ImportedService[], name: string) => {
-    const imported = withImport(items, name, { callers: flags.for, hosts: flags.host })
-    return origins ? withOrigins(imported, name, origins) : imported
-  }
-  for (const [peer, services] of targets)
-    await entries.edit(peer, stored => {
-      // Removing origins must not create an entry, which would refuse the calls that it does not list.
-      if (!stored && isOnlyOrigins && origins?.length === 0) return undefined
-      return { ...(stored ?? emptyImports(peer)), [list]: services.reduce(added, stored?.[list] ?? []) }
-    })
-  entries.printEnd(`${isOnlyOrigins ? 'Nothing was changed' : 'Already imported'}. To see the imports: isthmus import`)
-  const isSkipped = (peer: string) =>
-    flags.for?.some(caller => targets.get('*')?.some(service => !mayImport(entries.all, caller, service, peer)))
-  const skipped = flags.allPeers ? [] : entries.all.map(each => each.name).filter(peer => peer !== '*' && isSkipped(peer))
-  if (skipped.length > 0)
-    printNotes(context, [`this does not apply to peers with imports of their own (${listed(skipped, 5)}); to cover them, add --all-peers`])
-  const staying = entries.named('*')?.exceptions?.filter(({ name }) => targets.get('*')?.some(each => servicesOverlap(each, name))) ?? []
-  if (staying[0]) {
-    const names = listed(staying.map(({ name, peer }) => `${name}@${peer}`))
-    printNotes(context, [`these exceptions stay: ${names}; to end one: ${reopenCommand(staying[0])}`])
-  }
-  return client.accessHeaders.every(each => readAccessHeader(each)?.IsEnforced !== false)
-}
-
-/** Lets the imports from all peers apply again to the named services. */
-async function endExceptions(call: AgentCall<ImportFlags>, targets: Targets): Promise<void> {
-  const entries = await ImportEntries.read(call)
-  const isEnded = ({ name, peer }: ImportException) => targets.get(peer)?.some(each => coversService(each, name))
-  for (const [peer, services] of targets) {
-    const exceptions = exceptionsOf(entries.all, peer)
-    const wider = exceptions.find(each => !isEnded(each) && services.some(name => coversService(each.name, name)))
-    if (wider) throw new UserError(`Nothing was changed: the exception is for ${wider.name}@${peer}. To end it: ${reopenCommand(wider)}`)
-    if (!exceptions.some(isEnded) && coveringImports(entries.named('*'), services).length === 0)
-      throw new UserError(
-        `Nothing was changed: ${services.join(', ')} is not imported from all peers. To import it: isthmus import 'SERVICE@*' --for CALLER --all-peers`,
-      )
-  }
-  await entries.edit('*', stored => stored && { ...stored, exceptions: stored.exceptions?.filter(each => !isEnded(each)) })
-  entries.printEnd('There is no such exception. To see the imports: isthmus import')
-  printNotes(call.context, await new KnownNames(call.client).peeringNotes([...targets.keys()]))
+async function storeImports(call: AgentCall<ImportFlags>, targets: readonly ImportTarget[], ifUnchanged: string): Promise<boolean> {
+  const { flags } = call
+  let result = await requestImports(call, 'PUT', { AllowedOrigins: flags.allowOrigin, AllPeers: flags.allPeers })
+  if (!flags.for && !flags.host && flags.allowOrigin?.length === 0) result ??= await removeOriginsAtEarlierAgent(call, targets)
+  if (!result)
+    throw new UserError(
+      'The agent or its servers run an earlier release, so nothing was imported. Upgrade them, or use the command of their release.',
+    )
+  printImportResult(call, result, `${ifUnchanged}. To see the imports: isthmus import`)
+  return result.Access?.IsEnforced !== false
 }

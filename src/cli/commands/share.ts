@@ -98,7 +98,7 @@ export function registerShare(program: Command, context: CliContext): void {
     ])
     if (app && !flags.dryRun) await awaitReverseSessions(call, flags.with)
     // When an app moves or its terms change, its partners keep their ports.
-    const wasShared = result.ReplacesTerms && !result.Diff.some(line => line.startsWith('+ exported-services'))
+    const wasShared = result.ReplacesTerms && !result.Changes?.some(each => each.Kind === 'exported-services' && each.Action === 'add')
     if (flags.format !== 'json' && !flags.dryRun)
       await printImportSteps(call, named, { port: flags.app ? suggestedPort(flags.app) : undefined, wasShared })
   })

@@ -5,11 +5,11 @@
 import * as z from 'zod'
 import { readDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
-import { checkImportedServices, ImportedServices, normaliseImports } from '../../mesh/config/imported-services.ts'
+import { emptyImports, type ImportedServices, importProblem, normaliseImports } from '../../mesh/config/imported-services.ts'
 import { quotaProblem } from '../../mesh/config/quotas.ts'
 import { readRate } from '../../mesh/config/rate.ts'
+import { readImportTargets, withImport } from '../../mesh/sharing/import-items.ts'
 import type { ShareTerms } from '../../mesh/sharing/shares.ts'
-import { parseServiceName } from '../../mesh/explain/why-report.ts'
 import { peerNamePattern } from '../../mesh/names/service-name.ts'
 import type { CustomResource } from '../api/objects.ts'
 import { parseSpec } from './specs.ts'
@@ -71,18 +71,12 @@ export function shareOf({ metadata, spec }: CustomResource): ShareDefinition {
 /** Converts an Import to one imported-services entry for each peer that it names. */
 export function importsOf({ spec }: CustomResource): ImportedServices[] {
   const { services = [], for: callers = [], hosts } = parseSpec(ImportSpec, spec ?? {})
-  const targets = services.map(text => {
-    const target = parseServiceName(text)
-    if (!target?.peer)
-      throw invalid(`spec.services: ${JSON.stringify(text)} is not a service of a peer; write SERVICE@PEER, such as api@west`)
-    return target
-  })
-  return [...new Set(targets.map(each => each.peer))].map(peer => {
-    const items = targets.filter(each => each.peer === peer).map(({ service }) => ({ name: service, callers, hosts }))
-    const entry = normaliseImports(ImportedServices.parse({ kind: 'imported-services', name: peer, services: items }))
-    const problem = checkImportedServices(entry)
-    if (problem !== undefined) throw invalid(problem.replace(/^Services\[\d+\]\./, ''))
-    return entry
+  return readImportTargets(services).map(({ peer, services: ofPeer }) => {
+    const entry = emptyImports(peer)
+    for (const name of ofPeer) entry.services = withImport(entry.services, name, { callers, hosts })
+    const [problem] = entry.services.flatMap(item => importProblem(peer, item) ?? [])
+    if (problem !== undefined) throw invalid(problem)
+    return normaliseImports(entry)
   })
 }
 

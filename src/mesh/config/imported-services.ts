@@ -74,6 +74,11 @@ export function checkImportedServices({ name: peer, services, allPeers = [], exc
   return itemsProblem('Services', services, peer) ?? itemsProblem('AllPeers', allPeers, peer) ?? exceptionsProblem(exceptions)
 }
 
+/** Validates what a command or a Kubernetes resource imports of one service. */
+export function importProblem(peer: string, item: ImportedService): string | undefined {
+  return checkImportedServices(emptyImports(peer)) ?? serviceProblem(normaliseItem(item), peer)
+}
+
 function itemsProblem(field: string, items: readonly ImportedService[], peer: string): string | undefined {
   const seen = new Set<string>()
   for (const [i, service] of items.entries()) {

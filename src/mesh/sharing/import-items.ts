@@ -1,14 +1,49 @@
-/** Edits the items of an imported-services entry, and describes the edits. The commands and the agent's port operations both use these functions. */
-import { lineDiff } from '../../lib/text/line-diff.ts'
+/** Edits the items of an imported-services entry, and describes the edits. */
+import { MeshError } from '../../lib/errors.ts'
+import { portLine, portTarget } from '../catalog/managed-service.ts'
+import type { Upstream } from '../catalog/service.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService, ImportedServices, ImportException } from '../config/imported-services.ts'
 import { pagesText } from '../match/allowed-origin.ts'
 import { coversService, hostKey } from '../names/imported-hosts.ts'
-import { isSameName } from '../names/service-name.ts'
+import { isSameName, nameKey } from '../names/service-name.ts'
+import { type Difference, type Statement, differences } from './differences.ts'
+
+/** The services of one peer that a request names. */
+export interface ImportTarget {
+  peer: string
+  services: readonly string[]
+}
+
+export type ImportListName = 'services' | 'allPeers'
+
+/** Returns the entry of a peer, or of `*`. */
+export type StoredImports = (name: string) => ImportedServices | undefined
 
 export interface ImportParts {
   callers?: readonly string[] | undefined
   hosts?: readonly string[] | undefined
+}
+
+/** Groups names of the form `SERVICE@PEER` by peer. */
+export function readImportTargets(names: readonly string[]): ImportTarget[] {
+  const byPeer = new Map<string, string[]>()
+  for (const text of names) {
+    const [, service, peer] = /^([^@]+)@([^@]+)$/.exec(text) ?? []
+    if (!service || !peer)
+      throw new MeshError('bad-request', `${JSON.stringify(text)} is not a service of a peer; write SERVICE@PEER, such as api@west`)
+    byPeer.set(nameKey(peer), [...(byPeer.get(nameKey(peer)) ?? []), service])
+  }
+  return Array.from(byPeer, ([peer, services]) => ({ peer, services }))
+}
+
+export function importsByName(entries: readonly ImportedServices[]): StoredImports {
+  return name => entries.find(each => each.name === name)
+}
+
+/** Replaces or adds the edited entries. */
+export function withEntries(entries: readonly ImportedServices[], edited: readonly ImportedServices[]): readonly ImportedServices[] {
+  return [...entries.filter(entry => !edited.some(each => each.name === entry.name)), ...edited]
 }
 
 export function withImport(items: readonly ImportedService[], name: string, { callers = [], hosts = [] }: ImportParts): ImportedService[] {
@@ -80,30 +115,37 @@ export function withExceptions(
   return { ...common, exceptions: [...present.filter(each => each.peer !== peer), ...added] }
 }
 
-type Lists = Pick<ImportedServices, 'services' | 'allPeers' | 'exceptions'>
-
-/** Undefined stands for a missing entry. */
-export function importDiff(peer: string, before: Lists | undefined, after: Lists | undefined): string[] {
-  return lineDiff(linesOf(before, peer), linesOf(after, peer))
+/** `before` is undefined for a new entry. */
+export function importDiff(before: ImportedServices | undefined, after: ImportedServices): Difference[] {
+  return differences(before ? statementsOf(before) : [], statementsOf(after))
 }
 
-function linesOf(entry: Lists | undefined, peer: string): string[] {
-  if (entry === undefined) return []
-  const { services, allPeers = [], exceptions = [] } = entry
-  return [
-    'only listed calls are allowed',
-    ...services.flatMap(item => linesOfItem(item, `${item.name}@${peer}`)),
-    ...allPeers.flatMap(item => linesOfItem(item, `${item.name} of all peers`)),
-    ...exceptions.flatMap(each => each.callers.map(caller => exceptionText(each, caller))),
-  ].map(line => `imported-services/${peer}: ${line}`)
-}
+type Facts = Omit<Statement, 'Kind' | 'Name'>
 
-function linesOfItem({ callers, hosts = [], allowedOrigins = [] }: ImportedService, target: string): string[] {
-  return [
-    ...callers.map(caller => `${caller} may call ${target}`),
-    ...hosts.map(host => `${host} leads to ${target}`),
-    ...allowedOrigins.map(origin => `${pagesText([origin])} may call ${target}`),
+function statementsOf({ kind, name: peer, services, allPeers = [], exceptions = [] }: ImportedServices): Statement[] {
+  const facts: Facts[] = [
+    { Text: 'only listed calls are allowed' },
+    ...services.flatMap(item => factsOfItem(item, peer, `${item.name}@${peer}`)),
+    ...allPeers.flatMap(item => factsOfItem(item, peer, `${item.name} of all peers`)),
+    ...exceptions.flatMap(each =>
+      each.callers.map(Caller => ({ Service: each.name, Peer: each.peer, Caller, IsDenial: true, Text: exceptionText(each, Caller) })),
+    ),
   ]
+  return facts.map(each => ({ Kind: kind, Name: peer, ...each }))
+}
+
+function factsOfItem({ name: Service, callers, hosts = [], allowedOrigins = [] }: ImportedService, Peer: string, target: string): Facts[] {
+  return [
+    ...callers.map(Caller => ({ Service, Peer, Caller, Text: `${Caller} may call ${target}` })),
+    ...hosts.map(Host => ({ Service, Peer, Host, Text: `${Host} leads to ${target}` })),
+    ...allowedOrigins.map(Origin => ({ Service, Peer, Origin, Text: `${pagesText([Origin])} may call ${target}` })),
+  ]
+}
+
+/** `otherNode` is named for a port of another host than the reader's. */
+export function portStatement(port: Upstream, otherNode?: string): Statement {
+  const Text = `${portLine(port)}${otherNode === undefined ? '' : `, on ${otherNode}`}`
+  return { Kind: 'port', Name: portTarget(port), Service: port.destinationName, Peer: port.destinationPeer ?? '', Text }
 }
 
 export function exceptionText({ name, peer }: Pick<ImportException, 'name' | 'peer'>, caller: string): string {

@@ -23,6 +23,8 @@ export interface Change<Kind extends Entry = Entry> {
 interface Previewed {
   changes: Change[]
   answer: WhatIfAnswer
+  /** Makes the changes by an operation of the agent, instead of writing the entries. */
+  commit?: () => Promise<void>
 }
 
 type Plan = () => Change[] | Promise<Change[]>
@@ -98,9 +100,9 @@ export function ChangeForm({
   )
 }
 
-export function Review({ changes, answer: { Changed, ChangedCount, Breaks, Tried, Notes }, back }: Previewed & { back?: Action }) {
+export function Review({ changes, answer: { Changed, ChangedCount, Breaks, Tried, Notes }, commit, back }: Previewed & { back?: Action }) {
   return (
-    <Form title="What would change" submit={{ text: 'Save', run: () => save(changes) }} other={back}>
+    <Form title="What would change" submit={{ text: 'Save', run: commit ?? (() => save(changes)) }} other={back}>
       <Notice tone={Breaks ? 'warn' : 'info'}>
         <strong>
           {number(ChangedCount)} of {counted(Tried, 'tested call')}

@@ -171,6 +171,7 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/isthmus/status', needs: ['mesh:read', 'peering:read'] },
   { route: '/v1/isthmus/resolve', path: '/v1/isthmus/resolve?host=billing.virtual.east.consul', needs: ['imported'] },
   { route: '/v1/isthmus/imports', needs: ['mesh:read', 'peering:read'] },
+  ...['PUT', 'DELETE'].map(method => ({ method, route: '/v1/isthmus/imports', body: {}, needs: ['mesh:read', 'mesh:write'] })),
   ...['PUT', 'DELETE'].map(method => ({ method, route: '/v1/isthmus/shares', body: {}, needs: ['mesh:write'] })),
   ...['/v1/isthmus/apps', '/v1/internal/isthmus/app'].map(route => ({ method: 'PUT', route, body: {}, needs: ['mesh:write'] })),
   { route: '/v1/internal/isthmus/applied', needs: ['mesh:read'] },

@@ -4,7 +4,7 @@ import { ConfigEntries } from '../../../src/agent/catalog/entries/config-entries
 import { calls, modelScene } from './model-scene.ts'
 import { changeView } from '../../../src/agent/catalog/entries/change-view.ts'
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../src/agent/sharing/effects.ts'
-import { revoke, stillPassing } from '../../../src/agent/sharing/revocation.ts'
+import { stillPassing, unshareServices } from '../../../src/agent/sharing/unshare.ts'
 import { inheritanceNotes, shareNotes } from '../../../src/agent/sharing/share-notes.ts'
 import { callerOf } from '../../../src/agent/sharing/share-request.ts'
 import { shareRows } from '../../../src/agent/sharing/share-rows.ts'
@@ -29,7 +29,7 @@ async function open(t: Test) {
     row: (service: string, caller: string) =>
       shareRows(sharingView(source), tables).find(each => each.Service === service && each.Caller === caller),
     unshare: (service: string, caller: string, writer = configEntries) =>
-      revoke(revocation(service, caller), { tables, configEntries: writer }, each => each),
+      unshareServices(revocation(service, caller), { tables, configEntries: writer }, each => each),
     /** Resolves with the warnings. */
     share: async (service: string, caller: string, terms: ShareTerms = {}) => {
       const shared = { services: [service], callers: [callerOf(caller)], members: [] }

@@ -8,18 +8,17 @@ import { ConfigEntries } from '../../../src/agent/catalog/entries/config-entries
 import { collectPending } from '../../../src/agent/catalog/pending-changes.ts'
 import { LocalAgent } from '../../../src/agent/local/local-agent.ts'
 import { commitAppShare } from '../../../src/agent/sharing/apps.ts'
-import { closePorts } from '../../../src/agent/sharing/ports.ts'
+import { importServices } from '../../../src/agent/sharing/import.ts'
+import { unimportServices } from '../../../src/agent/sharing/unimport.ts'
 import { resourcesFor } from '../../../src/agent/snapshots/snapshots.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { parseAppUrl } from '../../../src/mesh/catalog/app-url.ts'
 import { Node } from '../../../src/mesh/catalog/node.ts'
 import { Upstream } from '../../../src/mesh/catalog/service.ts'
-import { emptyImports } from '../../../src/mesh/config/imported-services.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { compile, resourceKey, type SidecarPlan } from '../../../src/mesh/plan/plan.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { requestFacts } from '../../../src/mesh/routing/forwarded.ts'
-import { withImport } from '../../../src/mesh/sharing/import-items.ts'
 import type { PeerCaller, ShareTerms } from '../../../src/mesh/sharing/shares.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { east, type World } from '../snapshots/world.ts'
@@ -57,19 +56,15 @@ export const operations = {
   removeApp: (): Operation => agent => agent.managed.remove('api'),
   openPort:
     (destinationName: string, localBindPort: number): Operation =>
-    ({ managed, configEntries }) => {
+    ({ managed, ...parts }) => {
       const port = Upstream.parse({ destinationName, destinationPeer: 'east', localBindPort })
-      const commit = () =>
-        configEntries.changeImports(stored => {
-          const entry = stored('east') ?? emptyImports('east')
-          return [{ ...entry, services: withImport(entry.services, destinationName, { callers: ['host'] }) }]
-        })
+      const commit = () => importServices({ targets: [{ peer: 'east', services: [destinationName] }], callers: ['host'] }, parts)
       return managed.operate('host', '', () => managed.commitPort(port, '', signal, { isOpen: async () => true, commit }))
     },
   closePorts:
     (services: string[]): Operation =>
     async agent => {
-      await closePorts({ peer: 'east', services }, agent.tables, agent)
+      await unimportServices({ withdrawals: [{ peer: 'east', services, callers: ['host'] }] }, agent)
       await agent.managed.settleAll()
     },
 }

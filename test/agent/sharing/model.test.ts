@@ -7,7 +7,7 @@ import { keys } from '../../../src/agent/catalog/keys.ts'
 import { accessRules } from '../../../src/agent/http/access/rules.ts'
 import { accessDeciding, effectsOfChanges, effectsOfRestore, type Effects } from '../../../src/agent/sharing/effects.ts'
 import { importRows } from '../../../src/agent/sharing/import-rows.ts'
-import { revoke, stillPassing } from '../../../src/agent/sharing/revocation.ts'
+import { stillPassing, unshareServices } from '../../../src/agent/sharing/unshare.ts'
 import { callerOf } from '../../../src/agent/sharing/share-request.ts'
 import { shareRows } from '../../../src/agent/sharing/share-rows.ts'
 import { sharingView } from '../../../src/agent/sharing/sharing-view.ts'
@@ -79,7 +79,7 @@ const actions: Record<string, (step: Step) => Promise<{ opensNothing?: boolean; 
   async unshare({ service, caller, note }) {
     const named = note(pick(caller, caller, caller, { ...caller, name: '' }))
     const request = { services: note(pick([service], [service], [service], [])), callers: [named], isDryRun: false }
-    await revoke(request, { tables, configEntries }, each => each)
+    await unshareServices(request, { tables, configEntries }, each => each)
     assert.deepEqual(stillPassing(request, sharingView(source)), [], 'unshare succeeds')
     const isNamed = (call: Call) => call.peer === named.peer && ['', call.name === 'nobody' ? '*' : call.name].includes(named.name)
     return { opensNothing: true, stops: call => isNamed(call) && request.services.every(each => each === call.service) }

@@ -1,5 +1,7 @@
 /** Gives a request the sharing functions' view of the cluster, limited by its token. */
 import { groupBy } from '../../../lib/collections/group-by.ts'
+import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
+import type { ShareEntry } from '../../../mesh/sharing/shares.ts'
 import { proxyKey } from '../../../wire/traffic-report.ts'
 import { forgedPartnerNote } from '../../diagnostics/forged-partner.ts'
 import { proxyStreams } from '../../traffic/confirm-change.ts'
@@ -24,6 +26,19 @@ export function viewerOf({ caller }: Pick<Call, 'caller'>): Authorizer {
 
 export function partsOf({ agent: { traffic, others, servers, openRestrictions }, unfiltered: tables }: Reading): RestrictingParts {
   return { tables, traffic, servers, openRestrictions, ...(others && { others }) }
+}
+
+/** Returns the parts with which the operations of agent/sharing store a change. */
+export function sharingParts({ unfiltered: tables, agent: { configEntries, portOwners } }: Reading) {
+  return { tables, configEntries, portOwners }
+}
+
+/** Returns the check with which `share` and `unshare` demand the client's permission for the entries that they change. */
+export function permitOf({ caller }: Reading): (entries: ShareEntry[]) => ShareEntry[] {
+  return entries => {
+    caller.demandAll(entries.flatMap(each => writePermissions(each)))
+    return entries
+  }
 }
 
 export function sharingSource(call: Reading): SharingSource {

@@ -102,7 +102,7 @@ export function demandKnown(found: ResolvedName): void {
 
 /** Returns the name at which the programs of a host with `up --dns` can call a peer's service, at any port. */
 export async function callableName(call: AgentCall, { service, peer }: UpstreamName): Promise<string | undefined> {
-  return (await awaitNames(call, new Map([[peer, [service]]])))[0]
+  return (await awaitNames(call, [{ peer, services: [service] }]))[0]
 }
 
 /** Says that a peer's service has no address on this host, and names the command that gives it one. */

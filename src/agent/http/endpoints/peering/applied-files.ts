@@ -2,21 +2,22 @@
 import * as z from 'zod'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import { emptyImports, type ImportedServices } from '../../../../mesh/config/imported-services.ts'
-import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../mesh/records/applied-files.ts'
-import { importDiff, withImport, withOrigins, withoutParts } from '../../../../mesh/sharing/import-items.ts'
+import { diffed } from '../../../../mesh/sharing/differences.ts'
+import { type ImportTarget, readImportTargets } from '../../../../mesh/sharing/import-items.ts'
 import type { OpenItems } from '../../../../mesh/records/open-items.ts'
-import { isCaller } from '../../../../mesh/sharing/shares.ts'
 import { ApplyRequest, DenialRemoval, ImportEdit, applyPath, denialPath, importEditPath, openItemsPath } from '../../../../wire/apply.ts'
 import { claimHeaders } from '../../../../wire/audit.ts'
 import type { ShareResult } from '../../../../wire/shares.ts'
 import { ownApi } from '../../../apply/own-api.ts'
 import { currentActor } from '../../../lib/actor.ts'
+import { importServices } from '../../../sharing/import.ts'
 import { openItems } from '../../../sharing/open-items.ts'
 import { callerOf } from '../../../sharing/share-request.ts'
+import { removeDenial } from '../../../sharing/share.ts'
+import { unimportServices } from '../../../sharing/unimport.ts'
 import { reportAccess } from '../../access/report.ts'
-import { viewerOf } from '../../access/sharing.ts'
+import { sharingParts, viewerOf } from '../../access/sharing.ts'
 import { blockedWith } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
@@ -24,7 +25,6 @@ import { headersOf } from '../../registrant.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
-import { refuseCuttingOff } from './ports.ts'
 import { readsStatus } from './status.ts'
 
 function bodyOf<Body>({ body }: Call, schema: z.ZodType<Body>): Body {
@@ -59,37 +59,24 @@ async function visibleItems(call: Call): Promise<OpenItems> {
 }
 
 async function editImport(call: Call): Promise<Reply> {
-  const { target, isForAllPeers, remove, add, origins, dryRun } = bodyOf(call, ImportEdit)
-  const [service, peer] = target.split('@') as [string, string]
+  const { target: name, isForAllPeers, remove, add, origins, dryRun } = bodyOf(call, ImportEdit)
+  const [target] = readImportTargets([name]) as [ImportTarget]
   const list = isForAllPeers ? 'allPeers' : 'services'
-  let Diff: string[] = []
-  const edit = (stored: (name: string) => ImportedServices | undefined) => {
-    const entry = stored(peer)
-    // A withdrawal must not create an entry, which would refuse the calls that it does not list.
-    if (!entry && !add) return []
-    if (!entry && peer !== '*' && add!.callers.join() === hostService) refuseCuttingOff(peer, call.unfiltered)
-    let items = (entry?.[list] ?? []).flatMap(item => (remove && isSameName(item.name, service) ? withoutParts(item, remove) : item))
-    if (add) items = withImport(items, service, add)
-    if (origins) items = withOrigins(withOrigins(items, service, []), service, origins)
-    const next = { ...(entry ?? emptyImports(peer)), [list]: items }
-    Diff = importDiff(peer, entry, next)
-    return Diff.length > 0 ? [next] : []
-  }
-  await call.agent.configEntries.changeImports(edit, { isDryRun: dryRun })
+  const withdrawal = { ...target, ...remove, list, removesOrigins: origins?.length === 0 } as const
+  const keepsOtherCallers = target.peer !== '*' && add?.callers.join() === hostService
+  const addition = { targets: [target], ...add, origins, replacesOrigins: true, isForAllPeers, keepsOtherCallers, isDryRun: dryRun }
+  const { differences } = await (remove
+    ? unimportServices({ withdrawals: [withdrawal], isDryRun: dryRun }, sharingParts(call))
+    : importServices(addition, sharingParts(call)))
   // A repeated withdrawal changes nothing, but must still find out whether it is enforced.
   const Access = dryRun ? undefined : await reportAccess(call, remove && { services: remove.callers })
-  return json({ Diff, Warnings: [], Access } satisfies ShareResult)
+  return json({ ...diffed(differences), Warnings: [], Access } satisfies ShareResult)
 }
 
-async function removeDenial(call: Call): Promise<Reply> {
+async function deleteDenial(call: Call): Promise<Reply> {
   const { service, caller, dryRun } = bodyOf(call, DenialRemoval)
-  const denied = callerOf(caller)
   call.caller.demandAll(writePermissions({ kind: 'service-intentions', name: service }))
-  await call.agent.configEntries.changeShares(entries => {
-    const entry = entries.intentions(service)
-    const sources = entry?.sources.filter(each => !isCaller(each, denied) || each.action !== 'deny') ?? []
-    return entry && sources.length < entry.sources.length ? [{ ...entry, sources }] : []
-  }, dryRun)
+  await removeDenial({ service, caller: callerOf(caller), isDryRun: dryRun }, call.agent.configEntries)
   return json({ Diff: [], Warnings: [] } satisfies ShareResult)
 }
 
@@ -133,6 +120,6 @@ export const appliedFileRoutes: Route[] = [
     method: 'DELETE',
     path: denialPath,
     what: 'lets a caller that `isthmus apply` withdrew fall under its wildcard; also needs intentions:write',
-    handler: removeDenial,
+    handler: deleteDenial,
   },
 ]

@@ -2,7 +2,6 @@
 import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { type HostPort, hostPort } from '../../../../lib/net/address.ts'
-import { lineDiff } from '../../../../lib/text/line-diff.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { hasMoved } from '../../../../mesh/access/share-app.ts'
 import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
@@ -13,10 +12,11 @@ import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { sourceAddressMeta } from '../../../../mesh/catalog/source-address.ts'
 import { isHttpLike, isHttp2 } from '../../../../mesh/config/protocol.ts'
 import { hostHeaderOf } from '../../../../mesh/match/host-rewrite.ts'
+import { diffed, differences, joinedDiffs } from '../../../../mesh/sharing/differences.ts'
 import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import { AppRemoval, AppRequest, appsPath } from '../../../../wire/apps.ts'
 import { type ShareResult, sharesPath } from '../../../../wire/shares.ts'
-import { appLines, appNotes } from '../../../apps/app-notes.ts'
+import { appStatements, appNotes } from '../../../apps/app-notes.ts'
 import { type Probed, probeApp } from '../../../apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../apps/resolve-app.ts'
 import { namesFormat } from '../../../catalog/open-store.ts'
@@ -48,12 +48,13 @@ const shareStep = clusterStep(
     if (older.length > 0)
       throw new MeshError('conflict', `The servers ${older.join(', ')} would ignore the server name; update them first.`)
     const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
-    const { result, changes } = await putShare(call, { ...request, services: [service] }, { node, app })
+    const { result, changes } = await putShare(call, { ...request, services: [service], hosted: { node, app } })
     const changed = new EntrySet(changes.map(each => each.after)).get('service-defaults', service)
     const defaults = changed ?? tables.configEntry('service-defaults', service).value!
     const proxy = withChange(before ?? ProxyConfig.parse({}), { app })
     const sidecar = NodeService.parse({ kind: 'connect-proxy', id: '', service, proxy })
-    result.Diff.unshift(...lineDiff(before ? appLines(service, before, formerProtocol) : [], appLines(service, proxy, '')))
+    const ofApp = differences(before ? appStatements(service, before, formerProtocol) : [], appStatements(service, proxy, ''))
+    Object.assign(result, joinedDiffs(diffed(ofApp), result))
     result.Warnings.push(...sourceAddressNotes(service, tables, [{ node: Node.parse({ node }), service: sidecar, checks: [] }]))
     for (const other of otherHosts(node, service, tables))
       result.Warnings.push(
@@ -138,7 +139,7 @@ async function remove(call: Call): Promise<Reply> {
       await managed.remove(name)
       await removalStep.run(call, { name })
     }
-    return json({ Diff: lineDiff(appLines(name, proxy, protocol), []), Warnings: [] } satisfies ShareResult)
+    return json({ ...diffed(differences(appStatements(name, proxy, protocol), [])), Warnings: [] } satisfies ShareResult)
   })
 }
 

@@ -4,27 +4,24 @@ import * as z from 'zod'
 import { Upstream } from '../../../../mesh/catalog/service.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { hostPort, isLoopbackHost } from '../../../../lib/net/address.ts'
-import { visible } from '../../../../lib/text/escaped-text.ts'
-import { lineDiff } from '../../../../lib/text/line-diff.ts'
-import { importCommand, importedOrigins } from '../../../../mesh/authorization/imports.ts'
+import { importedOrigins } from '../../../../mesh/authorization/imports.ts'
 import { allowedOrigins, portLine, portTarget } from '../../../../mesh/catalog/managed-service.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import { emptyImports, type ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { pagesText } from '../../../../mesh/match/allowed-origin.ts'
 import { siteUrl } from '../../../../mesh/names/partner-sites.ts'
 import { nameKey, isSameName, sidecarId } from '../../../../mesh/names/service-name.ts'
-import { importDiff, withImport, withOrigins } from '../../../../mesh/sharing/import-items.ts'
+import { type Difference, type Statement, diffed, differences, joinedDiffs } from '../../../../mesh/sharing/differences.ts'
+import { portStatement } from '../../../../mesh/sharing/import-items.ts'
 import { PortRemoval, PortRequest, type PortResult, portsPath } from '../../../../wire/apps.ts'
-import { isShared } from '../../../../wire/imports.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
 import { demandFreePort, findFreePort, isAutoPort, isPortOpen, requestedPort } from '../../../apps/local-port.ts'
 import { storedImportsOf } from '../../../catalog/tables/stored-imports.ts'
-import type { Tables } from '../../../catalog/tables/tables.ts'
 import { demandManagedName } from '../../../sharing/apps.ts'
-import { importRowsOf } from '../../../sharing/import-rows.ts'
-import { closePorts, closedPortLine } from '../../../sharing/ports.ts'
+import { importServices } from '../../../sharing/import.ts'
+import { closedPortDiff, unimportServices } from '../../../sharing/unimport.ts'
 import { listenOf, peerMetaOf, peerProtocol } from '../../../snapshots/upstreams.ts'
 import { reportAccess } from '../../access/report.ts'
+import { sharingParts } from '../../access/sharing.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
@@ -48,21 +45,25 @@ const importStep = clusterStep(
     if (!dryRun) await demandConnectedSidecar(call, hostService)
     if (allowedOrigins(port)?.includes('*') === false) await demandCurrentSidecar(call, hostService, 'would let any web page use the port')
     if (isHeld && !dryRun) await demandBound(call, port)
-    let Diff: string[] = []
-    const edit = (stored: (name: string) => ImportedServices | undefined) => {
-      const entry = stored(peer)
-      const imported = withImport(entry?.services ?? [], service, { callers: [hostService, ...callers], hosts })
-      const next = { ...(entry ?? emptyImports(peer)), services: removesOrigins ? withOrigins(imported, service, []) : imported }
-      Diff = importDiff(peer, entry, next)
-      if (Diff.length > 0) caller.demand('mesh', 'write')
+    const review = (changes: Difference[]) => {
+      if (changes.length > 0) caller.demand('mesh', 'write')
       if ([undefined, 'DELETING'].includes(tables.peering(peer).value?.state))
         throw badRequest(`There is no peer ${peer}. "isthmus peering list" shows the names, and "isthmus accept FILE" adds one.`)
-      if (entry === undefined && callers.length === 0) refuseCuttingOff(peer, tables)
       if (!dryRun && tables.pendingChanges.get(askedNode(call), hostService).value?.closedPorts?.includes(portTarget(port)))
         throw new MeshError('conflict', `Another command has just closed the port of ${portTarget(port)}. To open it, repeat this one.`)
-      return Diff.length > 0 ? [next] : []
     }
-    await agent.configEntries.changeImports(edit, { isDryRun: dryRun })
+    const imported = await importServices(
+      {
+        targets: [{ peer, services: [service] }],
+        callers: [hostService, ...callers],
+        hosts,
+        origins: removesOrigins ? [] : undefined,
+        keepsOtherCallers: callers.length === 0,
+        isDryRun: dryRun,
+      },
+      sharingParts(call),
+      review,
+    )
     if (!dryRun) for (const each of [before ?? [], port].flat()) await agent.portOwners.record(each)
     const isUnguarded = allowedOrigins(port)?.length && peerMetaOf(tables.connectInstances(service, peer).value)?.protocol === 'tcp'
     const Warnings = isUnguarded
@@ -73,7 +74,12 @@ const importStep = clusterStep(
       if (staying.length > 0) Warnings.push(`a wider import still lets ${pagesText(staying)} call ${portTarget(port)}`)
     }
     const URL = siteUrl({ service, peer, protocol: peerProtocol(service, peer, tables) }, listenOf(port))
-    return { Diff, Warnings, URL, Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }) }
+    return {
+      ...diffed(imported.differences),
+      Warnings,
+      URL,
+      Access: dryRun ? undefined : await reportAccess(call, { services: [hostService] }),
+    }
   },
 )
 
@@ -120,19 +126,6 @@ async function demandBound(call: Call, port: Upstream): Promise<void> {
     )
 }
 
-/** Throws if other services may call the peer now, because the first import from a peer refuses every call that it does not list. */
-export function refuseCuttingOff(peer: string, tables: Tables): void {
-  const losing = importRowsOf(peer, tables).filter(
-    row => row.Caller !== hostService && row.Consent !== 'refused' && !row.IsFromAllPeers && isShared(row),
-  )
-  if (losing.length === 0) return
-  const commands = losing.map(row => `  ${visible(importCommand(row.Caller, { service: row.Service, peer }))}\n`)
-  const forAll = losing.some(row => row.Consent === 'wildcard') ? "Or repeat your imports from '*' with --all-peers.\n" : ''
-  throw badRequest(
-    `Nothing was changed: other services may call ${peer} now, and the first import would cut them off. To keep their calls, first run:\n${commands.join('')}${forAll}If only this port is to call ${peer}, add: --for ${hostService}`,
-  )
-}
-
 async function put(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, PortRequest, texts)
   const { managed } = call.agent
@@ -153,7 +146,7 @@ async function put(call: Call): Promise<Reply> {
     }
     const Warnings = [...planned.Warnings, ...(await demandFreePort(port, managed))]
     const steps = { isOpen: () => isPortOpen(port), commit: () => store(false) }
-    const { Diff, Access, URL } = request.dryRun
+    const { Access, URL, ...imported } = request.dryRun
       ? { ...planned, URL: undefined }
       : await managed.commitPort(port, call.token, call.signal, steps)
     if (!isLoopbackHost(port.localBindAddress!))
@@ -161,7 +154,7 @@ async function put(call: Call): Promise<Reply> {
         `anyone who reaches ${hostPort(port.localBindAddress!, port.localBindPort!)} can call ${target} as this cluster, without credentials`,
       )
     return json({
-      Diff: [...Diff, ...lineDiff(before ? linesOf(before) : [], linesOf(port))],
+      ...joinedDiffs(imported, diffed(differences(before ? statementsOf(before) : [], statementsOf(port)))),
       Warnings,
       Access,
       Port: portLine(port),
@@ -170,17 +163,19 @@ async function put(call: Call): Promise<Reply> {
   })
 }
 
-function linesOf(port: Upstream): string[] {
+function statementsOf(port: Upstream): Statement[] {
   const origins = isLoopbackHost(port.localBindAddress ?? '') ? (allowedOrigins(port) ?? ['*']) : []
-  return [portLine(port), ...origins.map(origin => `${pagesText([origin])} may call ${portTarget(port)}`)]
+  const open = portStatement(port)
+  return [open, ...origins.map(Origin => ({ ...open, Origin, Text: `${pagesText([Origin])} may call ${portTarget(port)}` }))]
 }
 
 async function remove(call: Call): Promise<Reply> {
   const { peer, services, dryRun } = decodeBody(call.body, PortRemoval, texts)
   if (peer === '') throw badRequest('name the peer')
-  const { closed, diff } = await closePorts({ peer: nameKey(peer), services, isDryRun: dryRun }, call.unfiltered, call.agent)
+  const withdrawals = [{ peer: nameKey(peer), services, callers: [hostService] }]
+  const { closed, ...withdrawn } = await unimportServices({ withdrawals, isDryRun: dryRun }, sharingParts(call))
   return json({
-    Diff: [...diff, ...closed.map(each => `- ${closedPortLine(each, askedNode(call))}`)],
+    ...diffed([...withdrawn.differences, ...closedPortDiff(closed, askedNode(call))]),
     Warnings: [],
     Closed: closed.map(each => each.port.destinationName),
     Access: dryRun ? undefined : await reportAccess(call, { services: [hostService], hasClosed: closed.length > 0 }),

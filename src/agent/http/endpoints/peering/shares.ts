@@ -1,23 +1,14 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
-import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
-import type { App } from '../../../../mesh/catalog/managed-service.ts'
+import { diffed, differences } from '../../../../mesh/sharing/differences.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
-import {
-  isCaller,
-  type PeerCaller,
-  type ShareEntries,
-  type ShareEntry,
-  deniedIfExpired,
-  grantsAccess,
-} from '../../../../mesh/sharing/shares.ts'
 import { resumeAdvice, suspensionText, type Suspension } from '../../../../mesh/sharing/suspension.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { ShareRequest, sharesPath, UnshareRequest, type ShareResult } from '../../../../wire/shares.ts'
 import { refineActor } from '../../../lib/actor.ts'
 import type { ShareChange } from '../../../catalog/entries/config-entries.ts'
-import { appRows, commitAppShare } from '../../../sharing/apps.ts'
+import { appRows } from '../../../sharing/apps.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
@@ -25,13 +16,12 @@ import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { guestUrl } from '../../../catalog/guest-urls.ts'
-import { shareNotes, inheritanceNotes } from '../../../sharing/share-notes.ts'
-import { callerOf, demandHttp, demandReachableByGuests, distinct, readShareRequest } from '../../../sharing/share-request.ts'
-import { share } from '../../../../mesh/access/share.ts'
-import { expiryOf } from '../../../../mesh/sharing/share-state.ts'
-import { listShares, sourceWithProxies, forgedPartnerNotes, sharingSource, viewerOf } from '../../access/sharing.ts'
-import { revoke, stillPassing } from '../../../sharing/revocation.ts'
-import { diffOf, replacesTerms, suspensionLine } from '../../../sharing/share-diff.ts'
+import { shareNotes } from '../../../sharing/share-notes.ts'
+import { callerOf, distinct } from '../../../sharing/share-request.ts'
+import { listShares, sourceWithProxies, forgedPartnerNotes, permitOf, sharingParts, sharingSource, viewerOf } from '../../access/sharing.ts'
+import { type Share, shareServices } from '../../../sharing/share.ts'
+import { stillPassing, unshareServices } from '../../../sharing/unshare.ts'
+import { suspensionStatement } from '../../../sharing/share-diff.ts'
 import { sharingView, storedEntries } from '../../../sharing/sharing-view.ts'
 import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import { droppedFieldNotes } from '../../../../mesh/validation/dropped-fields.ts'
@@ -45,40 +35,16 @@ async function put(call: Call): Promise<Reply> {
   return resume.length > 0 ? resumeResources(call, resume, request) : json((await putShare(call, request)).result)
 }
 
-/** With `hosted`, the request names one service, whose app gets this address in the same transaction. */
-export async function putShare(
-  call: Call,
-  { dryRun, ttlMs, ...request }: Omit<ShareRequest, 'resume'>,
-  hosted?: { node: string; app: App },
-): Promise<{ result: ShareResult; changes: ShareChange[] }> {
-  const shared = { ...readShareRequest({ ...request, ttlMs }), protocol: hosted && parseAppUrl(hosted.app.url).protocol }
-  const { services, callers, members } = shared
-  demandReachableByGuests(shared, call.unfiltered)
-  demandHttp({ ...request, ...shared }, call.unfiltered)
-  const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
-  const hasExpiry = (service: string, caller: PeerCaller) =>
-    call.unfiltered.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
-  if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
-    refineActor({ operation: 'share renewal' })
-  const terms = { ...request, members, expiresAt }
-  let inherited: string[] = []
-  const review = (next: ShareEntry[], entries: ShareEntries) => {
-    const isActive = (service: string, caller: PeerCaller) =>
-      entries.intentions(service)?.sources.some(each => isCaller(each, caller) && grantsAccess(deniedIfExpired(each, Date.now())))
-    if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(service, caller))))
-      throw badRequest('the share has ended, so nothing was changed; "isthmus share" lists the active ones')
-    inherited = inheritanceNotes(shared, terms, entries)
-    return permitted(call, next)
+/** Runs the operation, and adds the warnings and the access report, which depend on the client's token and on the connected proxies. */
+export async function putShare(call: Call, request: Share): Promise<{ result: ShareResult; changes: ShareChange[] }> {
+  const { dryRun, hosted } = request
+  const shared = await shareServices(request, sharingParts(call), permitOf(call))
+  const { services, callers, changes } = shared
+  const result = {
+    ...diffed(shared.differences),
+    Warnings: entryWarnings(call, changes),
+    ...(shared.replacesTerms && { ReplacesTerms: true }),
   }
-  const { configEntries } = call.agent
-  const changes = await (hosted
-    ? commitAppShare(
-        { ...hosted, service: services[0]!, callers, terms, isDryRun: dryRun },
-        { tables: call.unfiltered, configEntries },
-        review,
-      )
-    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun))
-  const result = { ...resultOf(call, changes), ...(changes.some(replacesTerms) && { ReplacesTerms: true }) }
   // After a dry run, the warnings must be about the entries as they would be.
   const stored = storedEntries(call.unfiltered)
   const written = new EntrySet(changes.map(each => each.after))
@@ -86,7 +52,7 @@ export async function putShare(
     await sourceWithProxies(call, services),
     (kind, name) => (dryRun && written.get(kind, name)) || stored(kind, name),
   )
-  result.Warnings.push(...inherited, ...shareNotes(shared, view, call.agent.tables))
+  result.Warnings.push(...shared.notes, ...shareNotes(shared, view, call.agent.tables))
   result.Warnings.push(...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
@@ -114,7 +80,7 @@ async function resumeResources(
   demandIntentions(call, suspensions)
   refineActor({ operation: 'share resume' })
   if (!request.dryRun) for (const each of suspensions) await call.agent.configEntries.resume(each)
-  return json({ Diff: suspensions.map(each => `- ${suspensionLine(each)}`), Warnings: [resumeWarning] } satisfies ShareResult)
+  return json({ ...diffed(differences(suspensions.map(suspensionStatement), [])), Warnings: [resumeWarning] } satisfies ShareResult)
 }
 
 function demandIntentions({ caller }: Call, suspensions: readonly Suspension[]): void {
@@ -133,12 +99,13 @@ async function remove(call: Call): Promise<Reply> {
   const { configEntries } = call.agent
   const apps = () => appRows(sharingView(sharingSource(call)), viewerOf(call))
   const sharedApps = new Set(apps().flatMap(each => (each.IsShared ? each.Name : [])))
-  const before = new Set(call.unfiltered.suspensions().value.map(suspensionLine))
-  const { changes, suspensions, unmatched } = await revoke(request, { tables: call.unfiltered, configEntries }, entries =>
-    permitted(call, entries),
-  )
-  const result = { ...resultOf(call, changes), Unmatched: unmatched }
-  result.Diff.push(...suspensions.map(suspensionLine).flatMap(line => (before.has(line) ? [] : `+ ${line}`)))
+  const revoked = await unshareServices(request, sharingParts(call), permitOf(call))
+  const { suspensions } = revoked
+  const result: ShareResult = {
+    ...diffed(revoked.differences),
+    Warnings: entryWarnings(call, revoked.changes),
+    Unmatched: revoked.unmatched,
+  }
   if (!dryRun) result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${resumeAdvice(each)}`))
   const unaware = suspensions.length > 0 ? configEntries.unawareServers : []
   if (unaware.length > 0)
@@ -155,8 +122,7 @@ async function remove(call: Call): Promise<Reply> {
   return json({ ...result, IsStillOpen: true, Access: { ...Access, Notes, IsEnforced: false, Open: [...passing, ...Access.Open] } })
 }
 
-function resultOf(call: Call, changes: readonly ShareChange[]): ShareResult {
-  const Diff = diffOf(changes)
+function entryWarnings(call: Call, changes: readonly ShareChange[]): string[] {
   // Warn only of Envoys that may exist now. `isthmus top` reports an Envoy that connects later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
   const changed = changes.map(({ before, after }) => withChangedPeers(before, after)[1])
@@ -164,18 +130,10 @@ function resultOf(call: Call, changes: readonly ShareChange[]): ShareResult {
   const dropped = changes.flatMap(({ before, after }) =>
     after.kind === 'service-intentions' && after.sources.length === 0 ? droppedFieldNotes(before, undefined) : [],
   )
-  return {
-    Diff,
-    Warnings: [
-      ...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys })))),
-      ...new Set(dropped),
-    ],
-  }
-}
-
-function permitted({ caller }: Call, next: ShareEntry[]): ShareEntry[] {
-  caller.demandAll(next.flatMap(each => writePermissions(each)))
-  return next
+  return [
+    ...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys })))),
+    ...new Set(dropped),
+  ]
 }
 
 export const shareRoutes: Route[] = [

@@ -5,12 +5,13 @@ import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { coversService } from '../../../../mesh/names/imported-hosts.ts'
+import type { ImportTarget } from '../../../../mesh/sharing/import-items.ts'
 import { hostWideNames, isShared } from '../../../../wire/imports.ts'
 import type { StatusProblem } from '../../../../wire/status.ts'
 import { type AgentCall, say } from '../../../command.ts'
 import { printNotes } from '../../../known-names.ts'
 import { poll } from '../../../poll.ts'
-import type { ImportFlags, Targets } from '../../import-entries.ts'
+import type { ImportFlags } from '../../import-requests.ts'
 import { readImports } from '../../import-list.ts'
 import { hostOfClient } from '../host.ts'
 import { nameProblems } from './name-problems.ts'
@@ -21,11 +22,11 @@ const waitMs = 5000
  * Returns the names of the services in `targets` that are shared, and imported for this host's programs, each mesh name before its imported hosts. It
  * waits until they work, because a program that looked one up earlier would get its public address, and throws if they do not.
  */
-export async function awaitNames({ client, context }: AgentCall, targets: Targets): Promise<string[]> {
+export async function awaitNames({ client, context }: AgentCall, targets: readonly ImportTarget[]): Promise<string[]> {
   const host = hostOfClient(client, context)
   if (!host?.settings.dns?.isHostWide) return []
   const isNamed = (service: string, peer: string) =>
-    [...(targets.get(peer) ?? []), ...(targets.get('*') ?? [])].some(each => coversService(each, service))
+    targets.some(target => [peer, '*'].includes(target.peer) && target.services.some(each => coversService(each, service)))
   const rows = (await readImports(client)).filter(row => isNamed(row.Service, row.Peer) && hostWideNames(row).length > 0)
   if (rows.length === 0) return []
   let problems: StatusProblem[] = []
@@ -35,7 +36,7 @@ export async function awaitNames({ client, context }: AgentCall, targets: Target
 }
 
 /** Prints the names of new imports. With a port, names that do not work are only a warning. */
-export async function reportNames(call: AgentCall<ImportFlags>, targets: Targets): Promise<void> {
+export async function reportNames(call: AgentCall<ImportFlags>, targets: readonly ImportTarget[]): Promise<void> {
   const { flags, client, context } = call
   const hasPort = flags.listen !== undefined
   const host = hostOfClient(client, context)

@@ -1,20 +1,21 @@
-/** Carries out `unshare`: expands the request into services and callers, stores the revocation, and finds the callers that still pass. */
+/** The operation `unshare`: expands the request into services and callers, stores the revocation, and finds the callers that still pass. */
+import { type Difference, differences } from '../../mesh/sharing/differences.ts'
 import { type ChangeView, changeView } from '../catalog/entries/change-view.ts'
 import { ConfigEntries, type ShareChange } from '../catalog/entries/config-entries.ts'
 import { entriesTo } from '../catalog/entries/intention-entries.ts'
 import { Tables } from '../catalog/tables/tables.ts'
-import { diffOf } from './share-diff.ts'
+import { diffOf, suspensionStatement } from './share-diff.ts'
 import { distinct } from './share-request.ts'
 import type { SharingView } from './sharing-view.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { callerText, revocationAdvice, serviceText } from '../../mesh/access/access-text.ts'
 import type { OpenAccess } from '../../mesh/access/open-access.ts'
 import { unenforcedNotes } from '../../mesh/access/route-notes.ts'
-import { unshare } from '../../mesh/access/unshare.ts'
+import { unshare, withoutPeer } from '../../mesh/access/unshare.ts'
 import { sourcesFrom } from '../../mesh/authorization/effective-access.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
 import { membersOf } from '../../mesh/sharing/share-members.ts'
-import type { PeerCaller, ShareEntry } from '../../mesh/sharing/shares.ts'
+import type { PeerCaller, ShareEntries, ShareEntry } from '../../mesh/sharing/shares.ts'
 import { type Suspension, widened } from '../../mesh/sharing/suspension.ts'
 
 export interface Revocation {
@@ -22,11 +23,14 @@ export interface Revocation {
   services: readonly string[]
   /** Empty for all peers. A caller with an empty name stands for its whole peer. */
   callers: readonly PeerCaller[]
+  /** For `peering offboard`, whose one caller is the whole peer: also removes the peer's denials, and suspends nothing. */
+  removesPeer?: boolean
   isDryRun: boolean | undefined
 }
 
 export interface Revoked {
   changes: ShareChange[]
+  differences: Difference[]
   /** The suspensions of Kubernetes resources that apply to the named peers afterwards. */
   suspensions: Suspension[]
   /** The named services and callers for which nothing was revoked. */
@@ -34,21 +38,27 @@ export interface Revoked {
 }
 
 /** `permit` throws unless the client may write the entries. */
-export async function revoke(
+export async function unshareServices(
   request: Revocation,
   { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
   permit: (entries: ShareEntry[]) => ShareEntry[],
 ): Promise<Revoked> {
-  const { services, callers } = request
+  const { services, callers, removesPeer } = request
   // Suspend Kubernetes resources only for known peers, so that a mistyped name leaves no suspension behind.
   const isKnown = (peer: string) => tables.peering(peer).value ?? servicesFor(peer, tables).length > 0
   const wholePeers = distinct(callers.flatMap(each => (each.name === '' ? each.peer : [])))
-  const suspended = configEntries.beforeChange ? wholePeers.filter(isKnown) : []
+  const suspended = configEntries.beforeChange && !removesPeer ? wholePeers.filter(isKnown) : []
   const since = new Date().toISOString().replace(/\.\d+/, '')
   const suspends = (view: ChangeView) => suspended.map(peer => widened(view.suspension(peer), peer, services, since))
   const suspensions = suspends(changeView(tables))
-  const store = (part: Revocation) =>
-    configEntries.revokeShares(entries => permit(unshare(entries, callersByService(part, tables))), part.isDryRun, suspends)
+  const newlySuspended = differences(tables.suspensions().value.map(suspensionStatement), suspensions.map(suspensionStatement)).filter(
+    each => each.Action === 'add',
+  )
+  const compute = (entries: ShareEntries, part: Revocation) =>
+    removesPeer
+      ? withoutPeer(entries, tables.configEntries('service-intentions').value, callers[0]!.peer)
+      : unshare(entries, callersByService(part, tables))
+  const store = (part: Revocation) => configEntries.revokeShares(entries => permit(compute(entries, part)), part.isDryRun, suspends)
   const matches = async (part: Partial<Revocation>) => diffOf(await store({ ...request, ...part, isDryRun: true })).length > 0
   const parts = [
     ...services.map(each => ({ name: each, part: { services: [each] }, isWhole: services.length === 1 })),
@@ -57,8 +67,9 @@ export async function revoke(
   const idle = new Set<object>()
   for (const each of parts) if (!each.isWhole && !(await matches(each.part))) idle.add(each)
   const changes = await store(request)
-  const isUnchanged = diffOf(changes).length === 0
-  return { changes, suspensions, unmatched: parts.filter(each => isUnchanged || idle.has(each)).map(each => each.name) }
+  const ofEntries = diffOf(changes)
+  const unmatched = parts.filter(each => ofEntries.length === 0 || idle.has(each)).map(each => each.name)
+  return { changes, differences: [...ofEntries, ...newlySuspended], suspensions, unmatched }
 }
 
 /** Describes how callers that a stored revocation names can still call. */

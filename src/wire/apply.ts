@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { visible } from '../lib/text/escaped-text.ts'
 import { ImportTerms, RequestTerms, appliedPath } from '../mesh/records/applied-files.ts'
+import { ReportedEvent } from '../mesh/records/history.ts'
 
 export const applyPath = '/v1/internal/isthmus/apply'
 export const openItemsPath = `${appliedPath}/open`
@@ -91,6 +92,9 @@ export const ImportEdit = z.object({
   dryRun: z.boolean().optional(),
 })
 export type ImportEdit = z.infer<typeof ImportEdit>
+
+/** The body of a PUT to `historyPath`. */
+export const HistoryReport = z.object({ events: z.array(ReportedEvent) })
 
 /** The body of a DELETE at `denialPath`. */
 export const DenialRemoval = z.object({ service: z.string(), caller: target, dryRun: z.boolean().optional() })

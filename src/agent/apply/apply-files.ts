@@ -41,7 +41,7 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
     }
     const open = await api<OpenItems>('GET', openItemsPath).catch(recordFailure)
     const { applied, events, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs: Date.now() })
-    if (events.length > 0 && !isDryRun) await api('PUT', historyPath, events).catch(recordFailure)
+    if (events.length > 0 && !isDryRun) await api('PUT', historyPath, { events }).catch(recordFailure)
     const ended = Array.from(endedItems(withoutWithdrawn(applied, steps), open), each => `${each.text} ${each.advice}`)
     // The former failures last until this run has shown that they are over.
     record.applied = {

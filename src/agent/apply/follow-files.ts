@@ -1,16 +1,16 @@
-/** Applies the file or directory of `isthmus up --apply` whenever it changes, and retries what has failed. */
+/** Applies the file or directory of `isthmus up --apply` whenever it changes and after a restore, and retries what has failed. */
 import { setTimeout as delay } from 'node:timers/promises'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { ListedFile } from '../../wire/apply.ts'
+import { type ListedFile, historyPath } from '../../wire/apply.ts'
 import { applyFiles } from './apply-files.ts'
 import type { OwnApi } from './own-api.ts'
 import { readListing, skippedAt, versionOf } from './read-files.ts'
 
 /** The files are polled, because Kubernetes and editors replace them or their directory. */
 const pollMs = 1000
-/** The search for skipped files costs more than a poll, and no access depends on it. */
+/** The search for skipped files and the request to the servers cost more than a poll, and no withdrawal depends on them. */
 const pollsPerSearch = 5
 const retryMs = { first: 2000, longest: 30_000 }
 
@@ -31,6 +31,9 @@ export class FileFollower {
   /** The files that the items referred to at the last reading. A change of this set changes the version too, so no write is missed. */
   #referenced = new Set<string>()
   #skipped: string[] = []
+  /** Changes after a restore, and when another host withdraws an item. */
+  #clusterVersion = ''
+  #isSearching = false
   #last = { version: '', problems: '', waitMs: 0, retryAtMs: Infinity }
   #run: { stop: AbortController; done: Promise<void> } | undefined
 
@@ -52,7 +55,7 @@ export class FileFollower {
     const look = async () => {
       const path = this.#options.path()
       if (path === undefined) return this.#stopRun()
-      if (++polls % pollsPerSearch === 0 && !isSameJson(await skippedAt(path), this.#skipped)) this.#last.retryAtMs = 0
+      if (++polls % pollsPerSearch === 0) this.#search(path)
       const [before, version] = [seen, await versionOf(path, this.#referenced)]
       seen = version
       // A file that is still being written may lack the lines that limit a share.
@@ -70,10 +73,24 @@ export class FileFollower {
       )
   }
 
+  /** Makes the next poll apply the files if something besides them has changed. It holds up no poll, and interrupts no run. */
+  #search(path: string): void {
+    if (this.#run || this.#isSearching) return
+    this.#isSearching = true
+    void Promise.all([skippedAt(path), this.#readClusterVersion()]).then(([skipped, version]) => {
+      this.#isSearching = false
+      if (!this.#run && (version !== this.#clusterVersion || !isSameJson(skipped, this.#skipped))) this.#last.retryAtMs = 0
+    })
+  }
+
+  /** Returns the last known version if the servers do not answer. */
+  #readClusterVersion(): Promise<string> {
+    return this.#options.api<string>('GET', historyPath).catch(() => this.#clusterVersion)
+  }
+
   async #stopRun(): Promise<void> {
     this.#run?.stop.abort()
     await this.#run?.done
-    this.#run = undefined
   }
 
   /** Never rejects. */
@@ -82,11 +99,13 @@ export class FileFollower {
     if (problems && problems !== this.#last.problems)
       this.#options.logger.warn({ path, problems }, 'the file is not applied completely; retrying')
     this.#last = { ...this.#last, problems, retryAtMs: problems || signal.aborted ? performance.now() + this.#last.waitMs : Infinity }
+    this.#run = undefined
   }
 
   /** Returns the problems that a retry may solve. */
   async #applyOnce(path: string, version: string, signal: AbortSignal): Promise<string[]> {
     const { api, node, logger } = this.#options
+    this.#clusterVersion = await this.#readClusterVersion()
     const referenced = new Set<string>()
     const listing = await readListing(path, referenced)
     if ((await versionOf(path, this.#referenced)) !== version) return [`${path} has changed while it was read.`]

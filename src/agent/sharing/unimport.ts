@@ -19,6 +19,8 @@ import type { ConfigEntries } from '../catalog/entries/config-entries.ts'
 import { managedSidecars, putPending } from '../catalog/pending-changes.ts'
 import type { PortOwners } from '../catalog/port-owners.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
+import type { AppliedFiles } from '../catalog/applied-files.ts'
+import { type ListedCall, revokeInFiles } from './listed-by-files.ts'
 import { type ImportOutcome, ImportWriter } from './import-writer.ts'
 
 export interface Unimport {
@@ -32,6 +34,7 @@ export interface Unimported extends ImportOutcome {
   closed: ClosedPort[]
   /** The named calls that a wider import still allows. */
   stillAllowed: ImportedCall[]
+  notes: string[]
 }
 
 export interface ClosedPort {
@@ -45,14 +48,17 @@ const maxNodes = 50
 /** Each peer has one transaction, which withdraws its imports and closes its ports. */
 export async function unimportServices(
   { withdrawals, mustBeListed, isDryRun }: Unimport,
-  { tables, configEntries, portOwners }: { tables: Tables; configEntries: ConfigEntries; portOwners: PortOwners },
+  parts: { tables: Tables; configEntries: ConfigEntries; portOwners: PortOwners; appliedFiles?: AppliedFiles },
 ): Promise<Unimported> {
+  const { tables, configEntries, portOwners } = parts
+  const inFiles = await revokeInFiles({ matches: call => withdrawals.some(each => covers(each, call)), isDryRun }, parts)
   const before = tables.configEntries('imported-services').value
   const known = {
     isPeer: (name: string) => tables.peering(name).value !== undefined,
     ports: (withdrawal: Withdrawal) => portsOf(withdrawal, tables).map(each => each.port.destinationName),
   }
-  if (mustBeListed) for (const each of withdrawals) demandListed(before, each, known)
+  const isInFiles = ({ peer }: Withdrawal) => inFiles.differences.some(each => each.Peer === peer)
+  if (mustBeListed) for (const each of withdrawals) if (!isInFiles(each)) demandListed(before, each, known)
 
   const writer = new ImportWriter(configEntries, isDryRun)
   const closed: ClosedPort[] = []
@@ -73,7 +79,14 @@ export async function unimportServices(
     if (hosts.length > maxNodes) await withdraw(withdrawal)
   }
   for (const each of withdrawals) await withdraw(each)
-  return { ...writer.outcome, closed, stillAllowed: stillAllowed(before, withdrawals) }
+  const { differences, entries } = writer.outcome
+  const allowed = stillAllowed(before, withdrawals)
+  return { differences: [...differences, ...inFiles.differences], entries, closed, stillAllowed: allowed, notes: inFiles.notes }
+}
+
+function covers(withdrawal: Withdrawal, { kind, service, peer, caller }: ListedCall): boolean {
+  const { callers, hosts } = withdrawal
+  return kind === 'import' && withdrawal.peer === peer && isNamed(withdrawal, service) && (callers?.includes(caller) ?? !hosts)
 }
 
 function portsOf(withdrawal: Withdrawal, tables: Tables): ClosedPort[] {

@@ -4,6 +4,10 @@ import { type ChangeView, changeView } from '../catalog/entries/change-view.ts'
 import { ConfigEntries, type ShareChange } from '../catalog/entries/config-entries.ts'
 import { entriesTo } from '../catalog/entries/intention-entries.ts'
 import { Tables } from '../catalog/tables/tables.ts'
+import type { AppliedFiles } from '../catalog/applied-files.ts'
+import { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
+import { type ListedCall, revokeInFiles } from './listed-by-files.ts'
 import { diffOf, suspensionStatement } from './share-diff.ts'
 import { distinct } from './share-request.ts'
 import type { SharingView } from './sharing-view.ts'
@@ -35,15 +39,17 @@ export interface Revoked {
   suspensions: Suspension[]
   /** The named services and callers for which nothing was revoked. */
   unmatched: string[]
+  notes: string[]
 }
 
 /** `permit` throws unless the client may write the entries. */
 export async function unshareServices(
   request: Revocation,
-  { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
+  parts: { tables: Tables; configEntries: ConfigEntries; appliedFiles?: AppliedFiles },
   permit: (entries: ShareEntry[]) => ShareEntry[],
 ): Promise<Revoked> {
   const { services, callers, removesPeer } = request
+  const { tables, configEntries } = parts
   // Suspend Kubernetes resources only for known peers, so that a mistyped name leaves no suspension behind.
   const isKnown = (peer: string) => tables.peering(peer).value ?? servicesFor(peer, tables).length > 0
   const wholePeers = distinct(callers.flatMap(each => (each.name === '' ? each.peer : [])))
@@ -60,16 +66,26 @@ export async function unshareServices(
       : unshare(entries, callersByService(part, tables))
   const store = (part: Revocation) => configEntries.revokeShares(entries => permit(compute(entries, part)), part.isDryRun, suspends)
   const matches = async (part: Partial<Revocation>) => diffOf(await store({ ...request, ...part, isDryRun: true })).length > 0
-  const parts = [
+  const named = [
     ...services.map(each => ({ name: each, part: { services: [each] }, isWhole: services.length === 1 })),
     ...callers.map(each => ({ name: each.name ? callerText(each) : each.peer, part: { callers: [each] }, isWhole: callers.length === 1 })),
   ]
   const idle = new Set<object>()
-  for (const each of parts) if (!each.isWhole && !(await matches(each.part))) idle.add(each)
+  for (const each of named) if (!each.isWhole && !(await matches(each.part))) idle.add(each)
+  const review = (name: string) => permit([ServiceIntentions.parse({ kind: 'service-intentions', name })])
+  const inFiles = await revokeInFiles({ matches: call => covers(request, call), review, isDryRun: request.isDryRun }, parts)
   const changes = await store(request)
-  const ofEntries = diffOf(changes)
-  const unmatched = parts.filter(each => ofEntries.length === 0 || idle.has(each)).map(each => each.name)
-  return { changes, differences: [...ofEntries, ...newlySuspended], suspensions, unmatched }
+  const revoked = [...diffOf(changes), ...inFiles.differences]
+  const unmatched = named.filter(each => revoked.length === 0 || idle.has(each)).map(each => each.name)
+  return { changes, differences: [...revoked, ...newlySuspended], suspensions, unmatched, notes: inFiles.notes }
+}
+
+function covers({ services, callers }: Revocation, { kind, service, peer, caller }: ListedCall): boolean {
+  return (
+    kind === 'share' &&
+    (services.length === 0 || services.some(each => isSameName(each, service))) &&
+    (callers.length === 0 || callers.some(each => each.peer === peer && (each.name === '' || isSameName(each.name, caller))))
+  )
 }
 
 /** Describes how callers that a stored revocation names can still call. */

@@ -1,6 +1,6 @@
 /** A change of shares, imports, apps or ports, as data. Programs read the fields; only this file turns them into the lines of a diff. */
 
-/** One statement of a config entry, a suspension, an app or a port. */
+/** One statement of a config entry, a suspension, a revocation for files, an app or a port. */
 export interface Statement {
   Kind:
     | 'exported-services'
@@ -9,9 +9,10 @@ export interface Statement {
     | 'service-defaults'
     | 'service-resolver'
     | 'suspension'
+    | 'revocation'
     | 'app'
     | 'port'
-  /** The name of the entry, the suspended peer or the app, or the `SERVICE@PEER` to which the port leads. */
+  /** The name of the entry, the suspended peer, the service or the app, or the `SERVICE@PEER` to which the port leads. */
   Name: string
   Service?: string
   Peer?: string

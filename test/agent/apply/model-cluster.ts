@@ -133,7 +133,7 @@ export class ModelCluster {
     const elsewhere = <Item extends { node: string }>(items: Item[] = []) => items.filter(each => each.node !== node)
     if (route === 'PUT apps') open.apps = [...elsewhere(open.apps), { name: 'api', node, url: body['URL'] }]
     if (route === 'PUT apps' || route === 'PUT shares') this.share(`api ${body['Callers'][0]}`, body, claims)
-    else if (route === 'PUT history') for (const event of body as HistoryEvent[]) this.#remember(event)
+    else if (route === 'PUT history') for (const event of body['events'] as HistoryEvent[]) this.#remember(event)
     else if (route === 'DELETE shares') this.unshare(`api ${body['Callers'][0]}`, 'file')
     else if (route === 'DELETE apps') open.apps = elsewhere(open.apps)
     else if (route === 'PUT import') this.editImport(target, { add: body['add']?.callers, remove: body['remove']?.callers }, 'file')

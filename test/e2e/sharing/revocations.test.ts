@@ -46,7 +46,8 @@ await t.test('two hosts that follow their files', { skip: needsMachines(), timeo
   t.match(await first.run('unshare api --with acme'), { stderr: /acme\.yaml lists/ }, 'unshare names the file that lists the share')
   files.remove('acme')
   await first.must(`apply ${files.path}`)
-  await second.up('--join', await first.saved('join-token create --host second'), '--public', '10.0.0.2:8443', '--apply', secondFiles.path)
+  const joinFile = await first.saved('join-token create --host second')
+  const secondSupervisor = await second.up('--join', joinFile, '--public', '10.0.0.2:8443', '--apply', secondFiles.path)
 
   await t.test('a revoked share stays closed on a host that has never listed it', async t => {
     secondFiles.list('acme', 'with: [acme, job@acme]')
@@ -75,13 +76,24 @@ await t.test('two hosts that follow their files', { skip: needsMachines(), timeo
     await t.resolves(opens(first, 'host@globex'), 'the second host opens it again')
   })
 
+  await t.test('an item that only one host has withdrawn can be revoked', async t => {
+    files.list('globex', 'with: globex, for: 2h')
+    await first.must(`apply ${files.path}`)
+    await secondSupervisor.stop()
+    files.remove('globex')
+    // These commands fail, because the proxies of the stopped host confirm nothing.
+    await first.run(`apply ${files.path}`)
+    t.match(await first.run('unshare api --with globex'), { stdout: /no file opens api for host@globex again/ })
+    await first.run('evict second')
+  })
+
   await t.test('a restore keeps the revocations, and the files are applied again', async t => {
-    await second.must('down')
     files.list('initech', 'with: initech')
     files.list('umbrella', 'with: umbrella')
     await Promise.all([opens(first, 'host@initech'), opens(first, 'host@umbrella')])
     await first.must('unshare api --with initech')
-    const { stdout, stderr } = await first.run(`snapshot restore ${backup}`)
+    const { code, stdout, stderr } = await first.run(`snapshot restore ${backup}`)
+    t.equal(code, 0, stderr)
     t.notMatch(stdout + stderr, /Open again.*initech/, 'the report does not list the revoked share')
     await opens(first, 'host@umbrella')
     t.same(await openAt(first), ['host@umbrella'], 'which stays closed')
@@ -134,7 +146,7 @@ await t.test('an upgraded host', { skip: !released && 'set RELEASED_BIN to the p
   for (const name of peers) files.list(name, `with: [${name}, job@${name}]`)
   await host.must(`apply ${files.path}`)
   t.same(await openAt(host), ['host@open', 'job@open'], 'keeps closed what 0.4.0 has revoked or let expire')
-  await host.run(`snapshot restore ${backup}`)
+  await host.must(`snapshot restore ${backup}`)
   await host.must(`apply ${files.path}`)
   t.same(await openAt(host), ['host@open', 'job@open'], 'also after the restore of a backup from before')
 })

@@ -29,8 +29,8 @@ export function partsOf({ agent: { traffic, others, servers, openRestrictions },
 }
 
 /** Returns the parts with which the operations of agent/sharing store a change. */
-export function sharingParts({ unfiltered: tables, agent: { configEntries, portOwners } }: Reading) {
-  return { tables, configEntries, portOwners }
+export function sharingParts({ unfiltered: tables, agent: { configEntries, portOwners, appliedFiles } }: Reading) {
+  return { tables, configEntries, portOwners, appliedFiles }
 }
 
 /** Returns the check with which `share` and `unshare` demand the client's permission for the entries that they change. */

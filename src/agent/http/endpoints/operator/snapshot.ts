@@ -45,7 +45,7 @@ async function save(call: Call): Promise<Reply> {
 async function restore(call: Call): Promise<Reply> {
   refusePeer(call, shared)
   const accessNotes = watchRestore(call)
-  const fileNotes = await watchFiles({ ...call.agent, tables: call.unfiltered })
+  const fileNotes = await watchFiles({ tables: call.unfiltered, appliedFiles: call.agent.appliedFiles, config: call.agent.config })
   const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
   // Plan the files first, before their follower applies them.
   const ofFiles = await fileNotes()

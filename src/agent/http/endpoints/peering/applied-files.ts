@@ -4,11 +4,21 @@ import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../mesh/records/applied-files.ts'
 import type { Authorizer } from '../../../../mesh/acl/authorizer.ts'
-import { ReportedEvent, sharedServiceOf } from '../../../../mesh/records/history.ts'
+import { sharedServiceOf } from '../../../../mesh/records/history.ts'
 import { diffed } from '../../../../mesh/sharing/differences.ts'
 import { type ImportTarget, readImportTargets } from '../../../../mesh/sharing/import-items.ts'
 import type { OpenItems } from '../../../../mesh/records/open-items.ts'
-import { ApplyRequest, DenialRemoval, ImportEdit, applyPath, denialPath, historyPath, importEditPath, openItemsPath } from '../../../../wire/apply.ts'
+import {
+  ApplyRequest,
+  DenialRemoval,
+  HistoryReport,
+  ImportEdit,
+  applyPath,
+  denialPath,
+  historyPath,
+  importEditPath,
+  openItemsPath,
+} from '../../../../wire/apply.ts'
 import { claimHeaders } from '../../../../wire/audit.ts'
 import type { ShareResult } from '../../../../wire/shares.ts'
 import { ownApi } from '../../../apply/own-api.ts'
@@ -69,7 +79,7 @@ function mayReadHistory(by: Authorizer, id: string): boolean {
 /** The events of a share that the token may not read are ignored, because the plan has taken that share for closed. */
 async function remember(call: Call): Promise<Reply> {
   const by = viewerOf(call)
-  await call.agent.appliedFiles.remember(bodyOf(call, z.array(ReportedEvent)).filter(({ id }) => mayReadHistory(by, id)))
+  await call.agent.appliedFiles.remember(bodyOf(call, HistoryReport).events.filter(({ id }) => mayReadHistory(by, id)))
   return json(true)
 }
 

@@ -43,11 +43,11 @@ async function remove(call: Call): Promise<Reply> {
   if (services.length > 0 === peers.length > 0) throw badRequest('name either services such as api@west, or peers')
   const targets = [...readImportTargets(services), ...peers.map(peer => ({ peer: nameKey(peer), services: [] }))]
   const request = { withdrawals: commandWithdrawals(targets, parts), mustBeListed: true, isDryRun: dryRun }
-  const { differences, entries, closed, stillAllowed } = await unimportServices(request, sharingParts(call))
+  const { differences, entries, closed, stillAllowed, notes } = await unimportServices(request, sharingParts(call))
   const ports = viewerOf(call).allows('mesh', 'write') ? closedPortDiff(closed, askedNode(call)) : []
   return json({
     ...diffed([...differences, ...ports]),
-    Warnings: [],
+    Warnings: notes,
     StillAllowed: stillAllowed,
     Entries: dryRun ? entries.map(each => encodeConfigEntry(each)) : undefined,
     Access: await reportAccess(call, closed.length > 0 && !dryRun ? { services: [hostService], hasClosed: true } : undefined),

@@ -103,7 +103,7 @@ async function remove(call: Call): Promise<Reply> {
   const { suspensions } = revoked
   const result: ShareResult = {
     ...diffed(revoked.differences),
-    Warnings: entryWarnings(call, revoked.changes),
+    Warnings: [...entryWarnings(call, revoked.changes), ...revoked.notes],
     Unmatched: revoked.unmatched,
   }
   if (!dryRun) result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${resumeAdvice(each)}`))

@@ -40,7 +40,9 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
       throw error
     }
     const open = await api<OpenItems>('GET', openItemsPath).catch(recordFailure)
-    const { applied, events, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs: Date.now() })
+    const { nowMs = Date.now() } = open
+    execution.clockOffsetMs = nowMs - Date.now()
+    const { applied, events, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs })
     if (events.length > 0 && !isDryRun) await api('PUT', historyPath, { events }).catch(recordFailure)
     const ended = Array.from(endedItems(withoutWithdrawn(applied, steps), open), each => `${each.text} ${each.advice}`)
     // The former failures last until this run has shown that they are over.

@@ -28,7 +28,7 @@ export class Draft {
   readonly listed: ListedItems
   readonly steps: Step[] = []
   /** What is open, with the histories as they are after `events`. */
-  readonly open: Required<OpenItems>
+  readonly open: OpenItems & Required<Pick<OpenItems, 'histories'>>
   /** The keys of the open shares, by `pairOf`. */
   readonly openShares: ReadonlyMap<string, string[]>
   readonly events: ReportedEvent[] = []

@@ -23,6 +23,8 @@ export class Execution {
   readonly waiting: string[] = []
   /** The files that have an item which is not applied. */
   readonly unfinishedFiles = new Set<string>()
+  /** How far the servers' clock is ahead of this host's. A wrong clock here must not extend a share. */
+  clockOffsetMs = 0
   readonly #api: OwnApi
   readonly #record: OpenRecord
   readonly #isDryRun: boolean
@@ -88,7 +90,7 @@ export class Execution {
 
   async #call(step: Step): Promise<ShareResult | undefined> {
     if (step.kind === 'remove-app' && (!step.isRegistered || this.#isDryRun)) return undefined
-    const [method, path, body] = requestOf(step, this.#isDryRun)
+    const [method, path, body] = requestOf(step, this.#isDryRun, Date.now() + this.clockOffsetMs)
     const claims = { claimedFile: step.file, claimedLifetime: step.kind === 'share' ? step.item.ttl : undefined }
     const result = await this.#api<ShareResult>(method, path, { ...body, dryRun: this.#isDryRun }, claims).catch((error: unknown) => {
       // The agent refuses to remove an app with shares that no file has listed.
@@ -124,13 +126,13 @@ function demandEnforced(result: ShareResult | undefined): void {
   throw new Error(`it is stored, but calls may still pass${cause ? `: ${cause.Text} ${cause.Advice}` : '.'}`)
 }
 
-function requestOf(step: Step, isDryRun: boolean): Request {
+function requestOf(step: Step, isDryRun: boolean, nowMs: number): Request {
   const { app, caller, peer } = 'key' in step ? partsOfShareKey(step.key) : {}
   switch (step.kind) {
     case 'share': {
       // In a dry run, the further shares of a new app must bring its protocol along.
       const [first] = step.needs
-      return shareRequest(step, step.app ?? (isDryRun && first?.kind === 'share' ? first.app : undefined))
+      return shareRequest(step, step.app ?? (isDryRun && first?.kind === 'share' ? first.app : undefined), nowMs)
     }
     case 'unshare':
       return ['DELETE', sharesPath, { Services: [app], Callers: [caller] }]
@@ -153,14 +155,14 @@ function requestOf(step: Step, isDryRun: boolean): Request {
   }
 }
 
-function shareRequest({ item, isOpen, expiry, members }: ShareAction, app: ShareAction['app']): Request {
+function shareRequest({ item, isOpen, expiry, members }: ShareAction, app: ShareAction['app'], nowMs: number): Request {
   const { paths, methods, limits } = item.terms
   const Limits = {
     RequestsPerSecond: limits.requestsPerSecond ?? 0,
     RequestsMaxBurst: limits.requestsMaxBurst ?? 0,
     MaxConcurrentRequests: limits.maxConcurrentRequests ?? 0,
   }
-  const TTL = typeof expiry === 'string' ? item.ttl : `${Math.max(1000, Date.parse(expiry.at) - Date.now())}ms`
+  const TTL = typeof expiry === 'string' ? item.ttl : `${Math.max(1000, Date.parse(expiry.at) - nowMs)}ms`
   const mode = expiry === 'as stored' ? { ReplaceRequests: true } : { Replace: true, TTL }
   const share = { Callers: [item.caller], Paths: paths, Methods: methods, Limits, Members: members, MustBeActive: isOpen, ...mode }
   if (app?.fields.URL) return ['PUT', appsPath, { ...share, ...app.fields, Name: item.app, MayBeDown: true }]

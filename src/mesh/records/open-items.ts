@@ -36,7 +36,9 @@ export interface OpenItems {
   allPeers: Record<string, ImportedService>
   /** By `SERVICE@PEER`: the ports of all hosts that the imports allow to call. */
   ports: Record<string, OpenPort[]>
-  /** By `historyId`. Servers of format 9 send none. */
+  /** The server's time, by which shares expire. Servers of format 9 send neither this nor `histories`. */
+  nowMs?: number
+  /** By `historyId`. */
   histories?: Record<string, History>
 }
 

@@ -14,16 +14,20 @@ type Body = Record<string, any>
 /** Who closes a caller. `config` stands for `config write` and for earlier servers, which leave no history. */
 export type Closer = 'file' | 'command' | 'config'
 
+type Open = OpenItems & Required<Pick<OpenItems, 'histories'>>
+
 export interface Backup {
-  open: Required<OpenItems>
+  open: Open
   records: Record<string, Applied>
 }
 
 export class ModelCluster {
-  open: Required<OpenItems>
+  open: Open
   /** By host. */
   records: Record<string, Applied> = { host: Applied.parse({}) }
   hadFault = false
+  /** How far the servers' clock is ahead of the hosts'. */
+  clockOffsetMs = 0
   #fault: { kind: Fault; after: number } = { kind: 'none', after: 0 }
   #changes: string[] = []
 
@@ -67,7 +71,7 @@ export class ModelCluster {
   share(key: string, { Paths: paths = [], TTL, Replace, MustBeActive }: Body, { claimedFile, claimedLifetime: ttl }: Claims = {}): void {
     const former = this.open.shares[key]
     if (MustBeActive && !former?.isOpen) throw new MeshError('bad-request', 'the share has ended')
-    const expiresAt = Replace ? TTL && new Date(Date.now() + parseDuration(TTL)!).toISOString() : former?.expiresAt
+    const expiresAt = Replace ? TTL && new Date(Date.now() + this.clockOffsetMs + parseDuration(TTL)!).toISOString() : former?.expiresAt
     this.open.shares[key] = { isOpen: true, isDenied: false, terms: { paths, methods: [], limits: {} }, members: [], expiresAt }
     const subject = { id: shareHistory(this.open, key).id, caller: partsOfShareKey(key).callerName }
     if (!former?.isOpen) this.#remember({ kind: 'opened', ...subject, isByFile: Boolean(claimedFile) })
@@ -126,7 +130,7 @@ export class ModelCluster {
   #serve(node: string, route: string, body: Body, claims: Claims): unknown {
     const { open } = this
     if (route === 'GET applied') return Object.entries(this.records).map(([host, applied]) => ({ node: host, applied, index: 1 }))
-    if (route === 'GET open') return open
+    if (route === 'GET open') return { ...open, nowMs: Date.now() + this.clockOffsetMs }
     if (route === 'PUT applied') return ((this.records[node] = Applied.parse(body['applied'])), 1)
     this.#changes.push(`${route} ${JSON.stringify(body)}`)
     const target: string = body['target'] ?? `db@${body['Peer']}`

@@ -183,6 +183,17 @@ void t.test('the closed and departed items of 18b2707 get histories, which a sec
   t.equal(cluster.open.shares['api host@initech']!.expiresAt, expiresAt, 'a share that returns keeps its expiry')
 })
 
+void t.test("a host's wrong clock does not extend a share that moves", async t => {
+  const cluster = new ModelCluster(peers)
+  cluster.clockOffsetMs = 86_400_000
+  const fileOf = (at: number, keyOfItem: string) => parse(names[at]!, textOf(new Map([[keyOfItem, ', for: 1h']])))
+  await apply(cluster, [await fileOf(0, 'api host@acme')])
+  const { expiresAt } = cluster.open.shares['api host@acme']!
+  await apply(cluster, [await fileOf(0, 'api host@globex')])
+  await apply(cluster, [await fileOf(1, 'api host@acme')])
+  t.equal(cluster.open.shares['api host@acme']!.expiresAt, expiresAt)
+})
+
 void t.test('a failure stays on record while a retry runs', async t => {
   const cluster = new ModelCluster(peers)
   const files = [await parse(names[0]!, textOf(new Map([['api host@acme', '']])))]

@@ -64,6 +64,7 @@ async function visibleItems(call: Call): Promise<OpenItems> {
   const [open, by] = [openItems(tables, agent.config.datacenter), viewerOf(call)]
   return {
     ...open,
+    nowMs: Date.now(),
     apps: open.apps.filter(({ name, node }) => by.allows('service', 'read', name) && by.allows('node', 'read', node)),
     shares: Object.fromEntries(Object.entries(open.shares).filter(([key]) => by.allows('intention', 'read', partsOfShareKey(key).app))),
     ports: by.allows('service', 'read', hostService) ? open.ports : {},

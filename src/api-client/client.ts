@@ -5,7 +5,7 @@
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import { unescape } from 'node:querystring'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
-import { messageOf, errorDetailHeader, errorHeader } from '../lib/errors.ts'
+import { messageOf, errorDetailHeader, readErrorHeaders } from '../lib/errors.ts'
 import { readLimited } from '../lib/net/read-limited.ts'
 import { visible } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
@@ -184,12 +184,13 @@ export class AgentClient {
     if (this.partition !== undefined && refusesPartitions(answer))
       return new UserError(`${this.#target.shown} has no admin partitions; upgrade it, or leave out --partition and CONSUL_PARTITION`)
     const body = answer.body.toString().trim()
-    const [sent, detail] = [errorHeader, errorDetailHeader].map(name => answer.headers[name.toLowerCase()]?.toString())
+    const { reason: sent, command } = readErrorHeaders(answer.headers)
+    const detail = answer.headers[errorDetailHeader.toLowerCase()]?.toString()
     const reason = failureCode(sent, body)
     const next = !this.hasToken && reason === 'token-required' ? `\nTo give a token, ${giveToken}.` : ''
     // Scripts look for Consul's wording only in the errors of Consul's routes.
     const text = sent && path.startsWith('/v1/isthmus/') ? body : `Unexpected response code: ${answer.status} (${body})`
-    return new AnswerError(text + next, answer.status, body, { reason, detail: detail && visible(unescape(detail)) })
+    return new AnswerError(text + next, answer.status, body, { reason, command, detail: detail && visible(unescape(detail)) })
   }
 
   /** If `write` is given, it receives the body of a successful response, and the body is not returned. */

@@ -133,11 +133,19 @@ export class AnswerError extends UserError {
   /** A `FailureCode` or an `ErrorCode`. A later release may send others. */
   readonly reason: string | undefined
   readonly detail: string | undefined
+  /** The words of the command with which the body ends. */
+  readonly command: string[] | undefined
 
-  constructor(message: string, status: number, body?: string, { reason, detail }: Partial<Pick<AnswerError, 'reason' | 'detail'>> = {}) {
+  constructor(
+    message: string,
+    status: number,
+    body?: string,
+    { reason, detail, command }: Partial<Pick<AnswerError, 'reason' | 'detail' | 'command'>> = {},
+  ) {
     super(message)
     this.reason = reason
     this.detail = detail
+    this.command = command
     this.body = body
     this.status = status
   }

@@ -11,6 +11,8 @@ const consulTexts: readonly [FailureCode, RegExp][] = [
   ['no-gateway', /no mesh gateway instances are registered/],
   ['token-required', /anonymous token lacks permission/],
   ['already-bootstrapped', /no longer allowed \(reset index/],
+  // 0.4.0 sends this error of its own without a reason.
+  ['app-needs-http', /Keep the app's scheme/],
   ['needs-http', /incompatible with L7 intentions permissions|does not permit advanced routing/],
   ['malformed-token', /failed to decode token|peering token server name value is empty/],
   ['peering-token-refused', /a new peering token must be generated/],
@@ -26,7 +28,6 @@ export function failureCode(sent: string | undefined, text: string): string | un
 }
 
 const steps = new Map<string | undefined, string>([
-  ['no-leader', 'the cluster has no leader, usually because etcd is unavailable; check the server logs'],
   [
     'node-missing',
     "a session belongs to the node of the agent, which is not in this partition's catalog; ask a client agent of the partition",
@@ -39,23 +40,25 @@ const steps = new Map<string | undefined, string>([
     'needs-http',
     `set the protocol first: echo '{"Kind": "service-defaults", "Name": "SERVICE", "Protocol": "http"}' | isthmus config write -`,
   ],
+  ['app-needs-http', '--replace discards the paths and methods of the callers that you name'],
   ['kind-missing', 'a config entry needs Kind and Name; a file with a service is for "isthmus services register"'],
   ['malformed-token', 'give the output of "isthmus peering generate-token" in the other cluster, or @FILE for a file that has it'],
   ['no-gateway', 'start "isthmus gateway --address HOST:PORT" first'],
 ] satisfies [FailureCode, string][])
 
 /** Advice for one case of a code, which Consul's fixed text identifies. */
-const narrowerSteps: readonly [FailureCode, text: string, step: string][] = [
-  ['needs-http', "Keep the app's scheme", '--replace discards the paths and methods of the callers that you name'],
-  ['token-required', "'service:write'", 'create a token for the service with "isthmus acl token create --service-identity NAME"'],
+const narrowerSteps: readonly [FailureCode, text: RegExp, step: string][] = [
+  // A longer message names the cause itself.
+  ['no-leader', /No cluster leader\)?$/, 'the cluster has no leader, usually because etcd is unavailable; check the server logs'],
+  ['token-required', /'service:write'/, 'create a token for the service with "isthmus acl token create --service-identity NAME"'],
   [
     'malformed-token',
-    'server name value is empty',
+    /server name value is empty/,
     'this is not a peering token, but perhaps a join token; run "isthmus peering generate-token" in the other cluster',
   ],
 ]
 
 export function withNextStep(message: string, code = failureCode(undefined, message)): string {
-  const next = narrowerSteps.find(([each, text]) => each === code && message.includes(text))?.[2] ?? steps.get(code)
-  return next === undefined || message.endsWith(next) || message.includes('No cluster leader: ') ? message : `${message}\nnext: ${next}`
+  const next = narrowerSteps.find(([each, text]) => each === code && text.test(message))?.[2] ?? steps.get(code)
+  return next === undefined || message.endsWith(next) ? message : `${message}\nnext: ${next}`
 }

@@ -3,14 +3,15 @@
  * stays the same as Consul's.
  */
 import { UserError } from '../lib/user-error.ts'
-import { accessLines, readAccessHeader, type AccessReport, type Removal } from '../wire/access-report.ts'
+import { readAccessHeader, reportLines, type AccessReport, type Removal } from '../wire/access-report.ts'
 import type { AgentCall } from './command.ts'
 import { withFlags } from './with-flags.ts'
 
 type Output = Pick<AgentCall, 'context' | 'sameAgent'>
 
 export function printAccess({ context, sameAgent }: Output, reports: readonly AccessReport[]): void {
-  for (const line of new Set(reports.flatMap(accessLines))) context.stderr.write(`${withFlags(line.trim(), sameAgent)}\n`)
+  const lines = reports.flatMap(each => reportLines(each)).map(({ text, command }) => withFlags(text, sameAgent, command))
+  for (const line of new Set(lines)) context.stderr.write(`${line}\n`)
 }
 
 export function printAccessHeaders(output: Output, headers: readonly string[]): void {

@@ -7,9 +7,13 @@ const commands = [
   '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot|operator key) [a-z-]+',
   'intention create|acl (?:mode|report|set-agent-token)|(?<=See why: isthmus )why',
 ]
-const command = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`, 'g')
+const commandInText = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`, 'g')
 
-/** Leaves the text from the first JSON object onwards unchanged, because that is a config entry. */
-export function withFlags(advice: string, flags: string): string {
-  return advice.replace(/^.*?(?=\{"|$)/s, head => head.replace(command, found => `${found}${flags}`))
+/**
+ * `command` has the words of the command with which the advice ends (lib/text/advice.ts). Warnings, problems, the steps of `why` and earlier
+ * releases send none, so their text is searched for commands, up to its first JSON object, which is a config entry.
+ */
+export function withFlags(advice: string, flags: string, command?: readonly string[]): string {
+  if (command) return `${advice}${flags}`
+  return advice.replace(/^.*?(?=\{"|$)/s, head => head.replace(commandInText, found => `${found}${flags}`))
 }

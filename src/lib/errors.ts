@@ -31,13 +31,21 @@ export type ErrorReason =
   | 'already-bootstrapped'
   | 'node-missing'
   | 'needs-http'
+  | 'app-needs-http'
   | 'mixed-protocols'
   | 'malformed-token'
   | 'peering-token-refused'
 
-/** Response headers of a failed request: the error's reason, or else its code, and its percent-encoded detail. */
+/** Response headers of a failed request: the error's reason, or else its code, its detail, and its command's words. */
 export const errorHeader = 'X-Isthmus-Error'
 export const errorDetailHeader = 'X-Isthmus-Error-Detail'
+export const errorCommandHeader = 'X-Isthmus-Error-Command'
+
+/** Returns the reason and the command of a failed response, to pass them on. The words are percent-encoded, and separated by spaces. */
+export function readErrorHeaders(headers: Record<string, string | string[] | undefined>): Pick<MeshError, 'reason' | 'command'> {
+  const [reason, command] = [errorHeader, errorCommandHeader].map(name => headers[name.toLowerCase()]?.toString())
+  return { reason: reason as ErrorReason | undefined, command: command?.split(' ').map(decodeURIComponent) }
+}
 
 /** An expected failure. The message names the thing and ends with the next step. It never contains a secret. */
 export class MeshError extends Error {
@@ -47,12 +55,15 @@ export class MeshError extends Error {
   declare readonly reason?: ErrorReason
   /** The cause and the next step, for an error whose message must be Consul's. */
   declare readonly detail?: string
+  /** The words of the command with which the message ends (lib/text/advice.ts). */
+  declare readonly command?: string[]
 
-  constructor(code: ErrorCode, message: string, options?: ErrorOptions & { reason?: ErrorReason; detail?: string }) {
+  constructor(code: ErrorCode, message: string, options?: ErrorOptions & Pick<MeshError, 'reason' | 'detail' | 'command'>) {
     super(message, options)
     this.code = code
     if (options?.reason) this.reason = options.reason
     if (options?.detail) this.detail = options.detail
+    if (options?.command) this.command = options.command
   }
 }
 

@@ -7,7 +7,8 @@ import * as z from 'zod'
 /** Response header with the report as JSON, for endpoints whose body must match Consul's. */
 export const accessHeader = 'X-Isthmus-Access'
 
-const Item = z.object({ Text: z.string(), Advice: z.string() })
+/** `Command` has the words of the command with which the item ends (lib/text/advice.ts). */
+const Item = z.object({ Text: z.string(), Advice: z.string(), Command: z.array(z.string()).optional() })
 
 export const AccessReport = z.object({
   /** False if calls that the change forbids may still succeed. The value is final only if no proxy is unconfirmed. */
@@ -65,18 +66,30 @@ export function readAccessHeader(text: string): AccessReport | undefined {
   }
 }
 
+/** A line of a report. If it ends with a command for the agent that was asked, `command` has its words. */
+export interface ReportLine {
+  text: string
+  command?: string[] | undefined
+}
+
 /** Formats the report for a person. Returns no lines if no proxy is affected and no access is open. */
-export function accessLines({ Confirmed, Unconfirmed, Open, Refused, Allowed, Notes, Omitted }: AccessReport): string[] {
-  const lines = (label: string, items: AccessReport['Open'] = []) => items.map(({ Text, Advice }) => `${label}: ${Text} ${Advice}`.trim())
+export function reportLines(report: AccessReport, openLabel = 'Still open'): ReportLine[] {
+  const { Confirmed, Unconfirmed, Open, Refused, Allowed, Notes, Omitted } = report
+  const lines = (label: string, items: AccessReport['Open'] = []) =>
+    items.map(({ Text, Advice, Command }) => ({ text: `${label}: ${Text} ${Advice}`.trim(), command: Command }))
   return [
-    ...(Confirmed > 0 ? [`Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.`] : []),
+    ...(Confirmed > 0 ? [{ text: `Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.` }] : []),
     ...lines('Not confirmed', Unconfirmed),
     ...lines('Now allowed', Allowed),
     ...lines('Now refused', Refused),
-    ...lines('Still open', Open),
+    ...lines(openLabel, Open),
     ...lines('Warning', Notes),
-    ...(Omitted > 0 ? [`And ${Omitted} more; see isthmus check, isthmus share and isthmus intention list.`] : []),
+    ...(Omitted > 0 ? [{ text: `And ${Omitted} more; see isthmus check, isthmus share and isthmus intention list.` }] : []),
   ]
+}
+
+export function accessLines(report: AccessReport): string[] {
+  return reportLines(report).map(each => each.text)
 }
 
 function asciiJson(value: object): string {

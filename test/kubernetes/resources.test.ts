@@ -114,7 +114,7 @@ t.test('an expired source becomes a denial', async t => {
   t.match(await apply('shop', 'serviceintentions/api', { destination: { name: 'api' }, sources }), /^True/)
   await eventually(() => parts.tables.configEntry('service-intentions', 'api').value?.sources[0]?.action === 'deny')
   const entry = parts.tables.configEntry('service-intentions', 'api').value!
-  t.equal(renewalAdvice(entry, entry.sources[0]!), 'to renew it, set a later expiresAt: kubectl edit serviceintentions api -n shop')
+  t.equal(renewalAdvice(entry, entry.sources[0]!).Advice, 'to renew it, set a later expiresAt: kubectl edit serviceintentions api -n shop')
 })
 
 t.test('a clock that is set back does not revive an expired source', async t => {

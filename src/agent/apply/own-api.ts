@@ -7,7 +7,7 @@ import type { IncomingMessage, OutgoingHttpHeaders } from 'node:http'
 import type { Duplex } from 'node:stream'
 import { text } from 'node:stream/consumers'
 import { ownRequest } from '../../lib/dial/http-agent.ts'
-import { type ErrorReason, MeshError, errorHeader, refusalCodes } from '../../lib/errors.ts'
+import { MeshError, readErrorHeaders, refusalCodes } from '../../lib/errors.ts'
 import type { Origin } from '../../lib/net/origin.ts'
 import { socketPair } from '../../lib/net/socket-pair.ts'
 import { claimHeaders } from '../../wire/audit.ts'
@@ -40,6 +40,6 @@ export function ownApi(serve: ServeApi, caller: { token: string; origin: Origin;
     const isUnknown = status === 404 && reply.startsWith('Invalid URL path')
     const message = isUnknown ? 'The servers run an earlier release. Upgrade them first.' : reply.trim()
     const code = status === 404 ? 'not-found' : (refusalCodes[status] ?? 'unavailable')
-    throw new MeshError(code, message, { reason: response.headers[errorHeader.toLowerCase()] as ErrorReason })
+    throw new MeshError(code, message, readErrorHeaders(response.headers))
   }
 }

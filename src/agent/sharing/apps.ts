@@ -90,6 +90,7 @@ function withProtocolAdvice(error: unknown): never {
   throw new MeshError(
     'bad-request',
     `Nothing was changed: ${error.message}. Keep the app's scheme, or first remove the routes and the --path and --method limits that need it.`,
+    error.reason === 'needs-http' ? { reason: 'app-needs-http' } : {},
   )
 }
 

@@ -2,6 +2,7 @@
  * Reports the effect of committed changes on partners, for every writer: the HTTP API, Kubernetes resources and restores. It selects the
  * peers and names that a change can affect, and compares their access in time slices. Call it after the commit, so that it delays no change.
  */
+import { type Advice, advise } from '../../lib/text/advice.ts'
 import { runInSlices } from '../../lib/time/slices.ts'
 import type { CommittedChange } from '../lib/actor.ts'
 import { namesLeadingTo } from '../catalog/entries/chains.ts'
@@ -14,7 +15,7 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import { listed } from '../../lib/text/listed.ts'
 import { type AccessChanges, type AccessState, accessChanges } from '../../mesh/access/access-changes.ts'
 import { type NameAccess, PartnerAccess, routedEntries } from '../../mesh/access/partner-access.ts'
-import { routeNotes } from '../../mesh/access/route-notes.ts'
+import { routeAdvice, routeNotes } from '../../mesh/access/route-notes.ts'
 import { type Origin, originKey } from '../../mesh/authorization/effective-access.ts'
 import { listsPeers } from '../../mesh/config/changed-peers.ts'
 import { type ConfigEntry, type ConfigEntryKind, configEntryKinds, ExportedServices } from '../../mesh/config/config-entry.ts'
@@ -30,7 +31,7 @@ import type { StoredPeering } from '../../mesh/peering/peering.ts'
 
 export interface Effects extends AccessChanges {
   /** New warnings about shares whose routes refuse calls, or escape their terms. */
-  notes: string[]
+  notes: Advice[]
 }
 
 type Get = EntrySet['get']
@@ -157,11 +158,11 @@ async function compare(
     return { get, access, isCallable: (name, origin) => peerings?.get(origin.peer ?? '') !== side && isCallable(name, origin, get, tables) }
   }) as [AccessState, AccessState]
   const [former, present] = versions.map(get => sharingView(source, get)) as [SharingView, SharingView]
-  const notes: string[] = []
+  const notes: Advice[] = []
   const addNotes = (before: NameAccess, after: NameAccess) => {
-    const all = after.caller.peer && present.mayRead(after.name) ? routeNotes(after, present) : []
+    const all = after.caller.peer && present.mayRead(after.name) ? routeAdvice(after, present) : []
     const known = all.length > 0 ? routeNotes(before, former) : []
-    notes.push(...all.filter(each => !known.includes(each)))
+    notes.push(...all.filter(each => !known.includes(each.Advice)))
   }
   return { ...(await runInSlices(accessChanges(states, scope, present.mayRead, addNotes))), notes }
 }
@@ -178,14 +179,14 @@ function isCallable(name: string, { peer, partition }: Origin, get: Get, tables:
 
 /** Converts effects into the lists of an access report. */
 export function effectLists({ gained, lost, gaps, notes }: Effects): Required<Pick<AccessReport, 'Allowed' | 'Refused' | 'Notes'>> {
-  const item = (text: string, Advice = '') => ({ Text: `${text}.`, Advice })
+  const item = (text: string) => ({ Text: `${text}.`, Advice: '' })
   const incomplete = `the list of gained and lost access is incomplete: ${listed([...gaps])}`
   return {
     Allowed: gained.map(each => item(each.text)),
     Refused: lost.map(each => item(each.text)),
     Notes: [
-      ...(gaps.size > 0 ? [item(incomplete, 'To see the present access: isthmus share')] : []),
-      ...notes.map(Text => ({ Text, Advice: '' })),
+      ...(gaps.size > 0 ? [{ ...item(incomplete), ...advise('To see the present access', ['isthmus', 'share']) }] : []),
+      ...notes.map(({ Advice: Text, Command }) => ({ Text, Advice: '', ...(Command && { Command }) })),
     ],
   }
 }

@@ -136,7 +136,7 @@ function storedColumns(entry: ServiceIntentions, source: IntentionSource): Parti
   return {
     ExpiresAt: expiryOf(source) ?? '',
     Limits: quotaText(source.limits),
-    Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()) : undefined,
+    Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()).Advice : undefined,
     ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
     Resource: isOfCommand(entry, item) ? undefined : resourcesOfItem(entry, item).map(kubectlName)[0],
     Paths: paths,

@@ -84,7 +84,7 @@ export function stillPassing(request: Revocation, view: SharingView): OpenAccess
       const { target } = access.routes.find(each => each.isOpen)!
       return {
         Text: `${callerText(caller)} can still call ${serviceText(name)}.`,
-        Advice: view.mayRead(target) ? revocationAdvice(caller, target) : '',
+        ...(view.mayRead(target) ? revocationAdvice(caller, target) : { Advice: '' }),
       }
     })
 }

@@ -198,7 +198,7 @@ function expiredShare({ tables }: SnapshotContext, service: string, caller: Peer
   if (source) {
     const entry = intentions(source.destination)!
     const stored = sourcesFrom(entry, caller).find(each => each.name === source.name)!
-    return hasExpired(stored) ? { text: expiryText(entry, stored), next: renewalAdvice(entry, stored, Date.now()) } : undefined
+    return hasExpired(stored) ? { text: expiryText(entry, stored), next: renewalAdvice(entry, stored, Date.now()).Advice } : undefined
   }
   const suspension = tables.suspensions().value.find(each => each.peer === caller.peer)
   return isSuspended(suspension, service) ? { text: suspensionText(suspension), next: resumeAdvice(suspension) } : undefined

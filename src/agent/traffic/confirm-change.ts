@@ -1,5 +1,6 @@
 /** Waits until the proxies affected by a change have confirmed it, on all servers, and lists the proxies that may still run the old rules. */
 import { setTimeout as delay } from 'node:timers/promises'
+import { advise } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { anonymousAccessorId, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../mesh/catalog/check.ts'
@@ -52,7 +53,7 @@ const exitMs = 1500
 /** `isthmus up` starts the proxies of its host, and gives them their tokens. */
 const repairedByUp: ReadonlySet<Reason> = new Set(['refused', 'absent', 'down'])
 
-const reasons: Record<Reason, (node: string, id: string) => [text: string, advice: string]> = {
+const reasons: Record<Reason, (node: string, id: string) => [text: string, advice: string, command?: string[]]> = {
   overdue: () => [
     'is connected, but has not confirmed the change',
     'It may be frozen or cut off, or have rejected its configuration: read its log, or stop it.',
@@ -72,15 +73,18 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
   ],
   cutOff: node => [
     'has no connection to a server; if it runs, it follows its last rules',
-    `Reconnect it. Or stop it, and then: isthmus force-leave --prune ${node}`,
+    'Reconnect it. Or stop it, and then',
+    ['isthmus', 'force-leave', '--prune', node],
   ],
   detached: node => [
     'runs without a registration, and has lost its connection to a server; if it still runs, it follows its last rules',
-    `Reconnect it. Or stop it, and then: isthmus force-leave ${node}`,
+    'Reconnect it. Or stop it, and then',
+    ['isthmus', 'force-leave', node],
   ],
   stopped: node => [
     'was stopped; if it starts while no server answers, it follows its cached rules',
-    `Start it. Or delete its cache directory, and then: isthmus force-leave ${node}`,
+    'Start it. Or delete its cache directory, and then',
+    ['isthmus', 'force-leave', node],
   ],
   staleCache: () => [
     'enforces the change, but cannot update its cache; if it restarts while no server answers, the former rules return',
@@ -88,7 +92,8 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
   ],
   left: node => [
     'was running when its node left or went silent, and may follow its last rules',
-    `Stop it, and then: isthmus force-leave --prune ${node}`,
+    'Stop it, and then',
+    ['isthmus', 'force-leave', '--prune', node],
   ],
 }
 
@@ -232,7 +237,7 @@ function described(
 ): Unconfirmed {
   const lacking = ['unable', 'down', 'stopped', 'staleCache'].includes(reason) ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
   const registered = tables.serviceOf(node, proxyId)
-  const [text, advice] = reasons[reason](shellWord(node), shellWord(registered?.proxy.destinationServiceId || proxyId))
+  const [text, step, command] = reasons[reason](node, shellWord(registered?.proxy.destinationServiceId || proxyId))
   if (!by.allows('service', 'read', service) || !by.allows('node', 'read', node))
     return {
       Text: `a proxy that this token cannot read ${text}.`,
@@ -240,11 +245,14 @@ function described(
       lacking,
     }
   const isOfUp = isHostOfUp(tables.node(node).value?.meta)
-  const step = isOfUp && repairedByUp.has(reason) && (kind === 'mesh-gateway' || isManaged(registered)) ? 'Run there: isthmus up' : advice
-  const ifLost = isOfUp && reason === 'cutOff' ? `. If someone else may have that machine: isthmus evict ${shellWord(node)}` : ''
+  let advice = command ? advise(step, command) : { Advice: step }
+  if (isOfUp && repairedByUp.has(reason) && (kind === 'mesh-gateway' || isManaged(registered))) advice = { Advice: 'Run there: isthmus up' }
+  // This advice has two commands, so `Command` cannot describe it.
+  if (isOfUp && reason === 'cutOff')
+    advice = { Advice: `${advice.Advice}. If someone else may have that machine: isthmus evict ${shellWord(node)}` }
   // Show the proxy's address if it differs from the node's: the proxy may be registered with the agent of another host.
   const at = registered?.address ?? from
   const address = at && at !== tables.node(node).value?.address ? ` (at ${at})` : ''
   const subject = `the ${kind === 'sidecar' && !isGateway ? 'sidecar of' : 'gateway'} ${service} on ${node}${address}`
-  return { Text: `${subject} ${text}.`, Advice: `${step}${ifLost}`, lacking, subject, service }
+  return { Text: `${subject} ${text}.`, ...advice, lacking, subject, service }
 }

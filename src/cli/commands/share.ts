@@ -3,8 +3,9 @@
  * peer's service call a service of this cluster.
  */
 import { InvalidArgumentError, type Command } from 'commander'
-import { doing } from '../../api-client/errors.ts'
+import { doing, responseOf } from '../../api-client/errors.ts'
 import { isLifetime, lifetimeAdvice } from '../../lib/duration.ts'
+import { commandLine } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -81,13 +82,10 @@ export function registerShare(program: Command, context: CliContext): void {
     const named = flags.with
     flags.with = await expandCallers(call, flags.with)
     const result = await change(call, 'PUT', { ...terms, Limits, ...app }).catch((error: unknown) => {
-      // The error for a refused renewal ends with a command to run. Remove the parentheses around the error, so that the command can be
-      // pasted.
-      if (error instanceof UserError)
-        error.message = withFlags(error.message.replace(/Unexpected response code: 400 \((.*: isthmus share .*)\)$/, '$1'), call.sameAgent)
+      const { message = '', command } = responseOf(error) ?? {}
       // Without --app, the advised command would renew the share at the app's former address.
-      if (app && error instanceof UserError)
-        error.message = error.message.replace(/: isthmus share \S+ --with \S+ (?=--for)/, ': repeat this command with ')
+      if (app && command) throw new UserError(withRepetition(message, command))
+      if (!app && error instanceof UserError) error.message = withFlags(error.message, call.sameAgent, command)
       throw error
     })
     const known = new KnownNames(call.client)
@@ -151,6 +149,12 @@ export function registerShare(program: Command, context: CliContext): void {
   registerRemoveApp(program, context)
 }
 
+/** Replaces the command at the end of a refused renewal by its flags from --for onwards. */
+function withRepetition(message: string, command: readonly string[]): string {
+  const text = message.slice(0, -commandLine(command).length)
+  return `${text}repeat this command with ${commandLine(command.slice(command.lastIndexOf('--for')))}`
+}
+
 export function parseLifetime(text: string): string {
   if (!isLifetime(text)) throw new InvalidArgumentError(`${lifetimeAdvice}.`)
   return durationText(text)
@@ -188,7 +192,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
     for (const { Name, Node } of result.UnsharedApps ?? [])
       say(
         context,
-        withFlags(`The app ${Name} has no shares now. To remove it, run on ${Node}: isthmus remove-app ${shellWord(Name)}`, call.sameAgent),
+        `The app ${Name} has no shares now. To remove it, run on ${Node}: isthmus remove-app ${shellWord(Name)}${call.sameAgent}`,
       )
   if (method === 'DELETE') return demandRevoked(call, Services, result).then(() => result)
   if (result.Access?.IsEnforced === false && result.ReplacesTerms)
@@ -216,12 +220,9 @@ async function demandRevoked(
   }
   if (Access ? Access.IsEnforced : call.flags.dryRun || !(await warnOfDetached(call, services.length > 0 ? services : ['*']))) return
   const peers = [...new Set(call.flags.with?.map(each => each.split('@')[1]))].join()
-  const command = `isthmus unshare ${[...services, '--peer', peers].map(each => shellWord(each)).join(' ')}`
+  const command = commandLine(['isthmus', 'unshare', ...services, '--peer', peers])
   throw new UserError(
-    withFlags(
-      `The revocation is stored, but a proxy named above has not confirmed it, so calls may still pass. Repeat this command to check again.${peers && ` If it is a sidecar, you can cut the whole peer off at the gateways: ${command}`}`,
-      call.sameAgent,
-    ),
+    `The revocation is stored, but a proxy named above has not confirmed it, so calls may still pass. Repeat this command to check again.${peers && ` If it is a sidecar, you can cut the whole peer off at the gateways: ${command}${call.sameAgent}`}`,
   )
 }
 

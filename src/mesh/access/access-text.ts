@@ -1,5 +1,5 @@
 /** Describes the effective access of a caller for the operator. The texts name no service whose intentions the reader may not read. */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type Advice, advise } from '../../lib/text/advice.ts'
 import type { Access, Caller } from '../authorization/effective-access.ts'
 import { quotaText } from '../config/quotas.ts'
 import { hasExpired } from '../sharing/share-state.ts'
@@ -18,9 +18,9 @@ export function serviceText(service: string): string {
   return service === '*' ? 'any service' : service
 }
 
-export function revocationAdvice(caller: Caller, service: string): string {
-  const [from, to] = [shellWord(callerText(caller)), shellWord(service)]
-  return `To end it: isthmus ${caller.peer ? `unshare ${to} --with ${from}` : `intention create --deny --replace ${from} ${to}`}`
+export function revocationAdvice(caller: Caller, service: string, text = 'To end it'): Advice {
+  if (caller.peer) return advise(text, ['isthmus', 'unshare', service, '--with', callerText(caller)])
+  return advise(text, ['isthmus', 'intention', 'create', '--deny', '--replace', callerText(caller), service])
 }
 
 /** Describes the requests that one rule lets through. */

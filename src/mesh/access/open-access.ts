@@ -1,7 +1,7 @@
 /** Finds the calls that are still allowed after a revocation. Each finding comes with the command that revokes the access. */
 import { isSameJson } from '../../lib/collections/same-json.ts'
+import { type Advice, advise } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
 import { auditMeta } from '../authorization/intention-sources.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import type { IntentionSource, ServiceIntentions } from '../config/intention-entry.ts'
@@ -10,9 +10,8 @@ import { type MayRead, callerText, isReadable, passingText, revocationAdvice, se
 import { type NameAccess, PartnerAccess, isNamed } from './partner-access.ts'
 import { type Caller, type Origin, originKey, sourcesFrom } from '../authorization/effective-access.ts'
 
-export interface OpenAccess {
+export interface OpenAccess extends Advice {
   Text: string
-  Advice: string
 }
 
 export interface AccessRules {
@@ -78,7 +77,7 @@ function describe(access: NameAccess, { mayRead }: AccessRules): OpenAccess {
   const isExact = source && isSameName(source.name, caller.name) && isSameName(source.destination, name)
   const by = source && !isExact ? `, by the intention ${callerText({ ...caller, name: source.name })} => ${source.destination}` : ''
   const why = source ? `(${passingText(access, mayRead)})${by}` : 'by the default policy'
-  return { Text: `${callerText(caller)} may call ${serviceText(name)} ${why}.`, Advice: revocationAdvice(caller, name) }
+  return { Text: `${callerText(caller)} may call ${serviceText(name)} ${why}.`, ...revocationAdvice(caller, name) }
 }
 
 function observing(service: string, { observed = new Map() }: AccessRules): OpenAccess[] {
@@ -96,9 +95,10 @@ export function accessOfPeer(peer: string, changed: readonly string[], rules: Ac
   const others = [...shared].filter(each => !changed.some(name => overlaps(each, name)))
   const detailed = [...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules))
   // Without services, the command also ends the access that the other lines name.
-  const named = detailed.length > 0 && others.length <= maxAdvised ? others.map(each => `${shellWord(each)} `).join('') : ''
-  const Advice = `To end ${detailed.length > 0 && !named ? 'all its shares' : 'it'}: isthmus unshare ${named}--peer ${shellWord(peer)}`
-  return [...detailed, ...(others.length > 0 ? [{ Text: `${peer} keeps its shares of ${listed(others)}.`, Advice }] : [])]
+  const named = detailed.length > 0 && others.length <= maxAdvised ? others : []
+  const ended = detailed.length > 0 && named.length === 0 ? 'all its shares' : 'it'
+  const advice = advise(`To end ${ended}`, ['isthmus', 'unshare', ...named, '--peer', peer])
+  return [...detailed, ...(others.length > 0 ? [{ Text: `${peer} keeps its shares of ${listed(others)}.`, ...advice }] : [])]
 }
 
 /** Lists the intentions that allow a peer or partition to call a service that is not exported to it. A new export would reactivate them. */
@@ -107,7 +107,7 @@ export function dormantAccess(origin: Origin, service: string, rules: AccessRule
     .filter(({ name, own }) => name !== '*' && isSameName(own.source?.destination ?? '', name) && !rules.isExported(name, origin))
     .map(({ caller, name }) => ({
       Text: `the intention for ${callerText(caller)} at ${name} stays, and applies again with the next export.`,
-      Advice: revocationAdvice(caller, name),
+      ...revocationAdvice(caller, name),
     }))
 }
 
@@ -116,8 +116,9 @@ function isReachable(origin: Origin, service: string, rules: AccessRules): boole
 }
 
 function audited(caller: Caller, service: string): OpenAccess {
+  const read = ['isthmus', 'config', 'read', '--kind', 'service-intentions', '--name', service]
   return {
     Text: `${callerText(caller)} gets through, because the intentions of ${service} are in audit mode.`,
-    Advice: `To end it, remove ${auditMeta} from the Meta of this entry: isthmus config read --kind service-intentions --name ${shellWord(service)}`,
+    ...advise(`To end it, remove ${auditMeta} from the Meta of this entry`, read),
   }
 }

@@ -1,5 +1,5 @@
 /** Finds where the routes of a name keep a share from meaning what it says: calls that fail, and terms that are not enforced. */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type Advice, advise } from '../../lib/text/advice.ts'
 import { expiryMsOf, providersOf } from '../config/intention-entry.ts'
 import { quotaText } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
@@ -18,9 +18,14 @@ export interface NoteContext {
   incapableProxy?: ((name: string, target: string, peer: string) => string | undefined) | undefined
 }
 
-export function routeNotes(access: NameAccess, context: NoteContext): string[] {
+export function routeAdvice(access: NameAccess, context: NoteContext): Advice[] {
   const notes = indirectRoutes(access, context).flatMap(route => [...notesOfRoute(access, route, context)])
-  return [...new Set([...unenforcedNotes(access, context), ...notes])]
+  const all = [...unenforcedNotes(access, context), ...notes].map(each => (typeof each === 'string' ? { Advice: each } : each))
+  return [...new Map(all.map(each => [each.Advice, each])).values()]
+}
+
+export function routeNotes(access: NameAccess, context: NoteContext): string[] {
+  return routeAdvice(access, context).map(each => each.Advice)
 }
 
 /** Returns a note for each proxy that lets calls through although the called name's intention refuses them, now or after its expiry. */
@@ -48,7 +53,7 @@ function isReachable({ routes, caller }: NameAccess, target: string, { isExporte
   return routes.some(each => isSameName(each.target, target)) || isExported(target, caller.peer!)
 }
 
-function* notesOfRoute(access: NameAccess, route: RouteAccess, context: NoteContext): Generator<string> {
+function* notesOfRoute(access: NameAccess, route: RouteAccess, context: NoteContext): Generator<string | Advice> {
   const { name, caller, own } = access
   const { source } = own
   const { target, isFailover, atTarget } = route
@@ -57,10 +62,10 @@ function* notesOfRoute(access: NameAccess, route: RouteAccess, context: NoteCont
   if (target !== '' && !context.mayRead(target)) return
   if (!route.isOpen || !isReachable(access, target, context)) {
     const flags = atTarget?.source?.name === caller.name ? undefined : sameTerms(source, route)
-    const command = `isthmus share ${shellWord(target)}`
-    const advice =
-      flags === undefined ? `to see its shares: ${command}` : `share it, too: ${command} --with ${shellWord(callerText(caller))}${flags}`
-    yield `${calls} ${isFailover ? `do not fail over to ${to}` : `are refused if they are routed to ${to}`}${atTarget ? `; ${advice}` : ''}`
+    const text = `${calls} ${isFailover ? `do not fail over to ${to}` : `are refused if they are routed to ${to}`}`
+    if (!atTarget) yield text
+    else if (flags === undefined) yield advise(`${text}; to see its shares`, ['isthmus', 'share', target])
+    else yield advise(`${text}; share it, too`, ['isthmus', 'share', target, '--with', callerText(caller), ...flags])
     return
   }
   const refused = route.restricting.includes(atTarget!) && refusedSample(route, own, atTarget!)
@@ -81,19 +86,18 @@ function targetText(target: string, { mayRead }: NoteContext): string {
 }
 
 /** Returns the flags of `share` that give the same terms at the route's target, or undefined if flags cannot express them. */
-function sameTerms(source: NonNullable<Access['source']>, route: PartnerRoute): string | undefined {
+function sameTerms(source: NonNullable<Access['source']>, route: PartnerRoute): string[] | undefined {
   const terms = source.jwt ? undefined : requestTermsOf(source)
   if (terms === undefined) return undefined
   const { requestsPerSecond, requestsMaxBurst, maxConcurrentRequests } = source.limits ?? {}
-  const flags = [
-    ...arrivingPaths(terms.paths, route).map(each => `--path ${shellWord(each)}`),
-    ...terms.methods.map(each => `--method ${shellWord(each)}`),
-    requestsPerSecond && `--rate ${quotaText({ requestsPerSecond })}`,
-    requestsMaxBurst && `--burst ${requestsMaxBurst}`,
-    maxConcurrentRequests && `--concurrency ${maxConcurrentRequests}`,
-    source.expiresAt && `--for ${remainingText(source, Date.now())}`,
+  return [
+    ...arrivingPaths(terms.paths, route).flatMap(each => ['--path', each]),
+    ...terms.methods.flatMap(each => ['--method', each]),
+    ...(requestsPerSecond ? ['--rate', quotaText({ requestsPerSecond })] : []),
+    ...(requestsMaxBurst ? ['--burst', `${requestsMaxBurst}`] : []),
+    ...(maxConcurrentRequests ? ['--concurrency', `${maxConcurrentRequests}`] : []),
+    ...(source.expiresAt ? ['--for', remainingText(source, Date.now())] : []),
   ]
-  return flags.map(each => (each ? ` ${each}` : '')).join('')
 }
 
 /** Returns the shared paths as the route rewrites them. */

@@ -132,7 +132,8 @@ function renewed(entry: ServiceIntentions, source: IntentionSource, terms: Share
   if (!hasExpired(source)) return source
   const former = grantOf(source)
   if (terms.replace || (terms.expiresAt && (former || terms.replaceRequests))) return former ?? { ...source, description: undefined }
-  throw new MeshError('bad-request', `${expiryText(entry, source)}; ${renewalAdvice(entry, source)}`)
+  const { Advice, Command } = renewalAdvice(entry, source)
+  throw new MeshError('bad-request', `${expiryText(entry, source)}; ${Advice}`, { command: Command })
 }
 
 function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, terms: ShareTerms): IntentionSource {

@@ -3,6 +3,7 @@
  * every local service may call. With one, only the listed pairs may. The functions for one peer need only its entry and that of `*`.
  */
 import { groupBy } from '../../lib/collections/group-by.ts'
+import { commandLine } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService, ImportedServices, ImportException } from '../config/imported-services.ts'
@@ -118,9 +119,13 @@ export function reopenCommand({ name, peer }: ImportException): string {
   return `isthmus import ${shellWord(`${name}@${peer}`)} --all-peers`
 }
 
-/** The command that allows a call. */
-export function importCommand(caller: string, { service, peer }: { service: string; peer: string }): string {
-  return `isthmus import ${shellWord(`${service}@${peer}`)} --for ${shellWord(caller)}`
+/** The words of the command that allows a call. */
+export function importWords(caller: string, { service, peer }: { service: string; peer: string }): string[] {
+  return ['isthmus', 'import', `${service}@${peer}`, '--for', caller]
+}
+
+export function importCommand(caller: string, target: { service: string; peer: string }): string {
+  return commandLine(importWords(caller, target))
 }
 
 /** The body of the 403 response to a refused call, and the text of its log line. */

@@ -8,7 +8,14 @@ import { provenanceOf, type WhyScene } from './why-scene.ts'
 /** Returns the failed step for a target that its peer no longer exports. */
 export function endedStep({ resource: { service, peer, shareEnd = '' } }: UpstreamPlan): WhyStep {
   const [cause, next] = shareEnd.split('; ')
-  return { step: 'import', state: 'failed', code: 'not-exported', text: `${peer} does not export ${service} to us: ${cause}`, next }
+  return {
+    step: 'import',
+    state: 'failed',
+    code: 'not-exported',
+    text: `${peer} does not export ${service} to us: ${cause}`,
+    next,
+    isNextForShare: true,
+  }
 }
 
 /** Returns undefined for a local target, and for a peer to which no `imported-services` entry applies, unless the call is refused. */

@@ -107,6 +107,7 @@ export function explainCalledName(
     code: decisionCode(decision)!,
     from,
     next,
+    isNextForShare: true,
     text: `${text}, and also applies at ${self.service}`,
   }
 }

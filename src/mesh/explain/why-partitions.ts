@@ -96,7 +96,7 @@ export function explainForeignTarget(plan: UpstreamPlan, call: AuthorizedCall, s
   const why = [shown(caller), service, call.request.method, call.request.target].map(shellWord).join(' ')
   const text = `the partition ${partition} decides by its own intentions, which this token may not read; one of them must name the partition ${scene.partition}`
   const next = `ask the operator of ${partition} to run: isthmus why --partition ${shellWord(partition)} ${why}`
-  return [...steps, { step: 'intentions', state: 'unknown', code: 'exporter-decides', text, next }]
+  return [...steps, { step: 'intentions', state: 'unknown', code: 'exporter-decides', isOfPartition: true, text, next }]
 }
 
 function gatewayStep(plan: UpstreamPlan, scene: WhyScene): WhyStep {

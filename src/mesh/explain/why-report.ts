@@ -93,12 +93,16 @@ export const WhyStep = z.object({
   target: z.string().optional(),
   /** Set on a step about the mesh gateways of the cluster or partition that was asked. */
   isLocalGateway: z.boolean().optional(),
+  /** Set if another partition decides, and not a peer. */
+  isOfPartition: z.boolean().optional(),
   from: z.array(Provenance).optional(),
   details: z.array(z.string()).optional(),
   endpoints: z.array(WhyEndpoint).optional(),
   certificates: z.array(WhyCertificate).optional(),
   intentions: z.array(WhyRule).optional(),
   next: z.string().optional(),
+  /** Set if `next` is about a share, and so also suits a host of `isthmus up`. */
+  isNextForShare: z.boolean().optional(),
 })
 export type WhyStep = z.infer<typeof WhyStep>
 

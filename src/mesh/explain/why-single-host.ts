@@ -7,11 +7,11 @@ import type { ServiceName, WhyStep } from './why-report.ts'
 
 /** Returns undefined if the step's own advice applies. */
 export function singleHostAdvice(
-  { step, code, next = '', isLocalGateway }: WhyStep,
+  { step, code, isNextForShare, isLocalGateway }: WhyStep,
   { source, destination }: Record<'source' | 'destination', ServiceName>,
 ): string | undefined {
   const peer = source.peer || destination.peer
-  if (source.service !== hostService || peer === '') return undefined
+  if (source.service !== hostService || peer === '' || isNextForShare) return undefined
   const service = shellWord(destination.service)
   switch (code) {
     case 'unknown-source':
@@ -31,17 +31,15 @@ export function singleHostAdvice(
         ? 'for the cause and its repair: isthmus status'
         : `see isthmus status ${peer}, and ask the operator of ${peer} to run isthmus status there`
     case 'not-exported':
-      // An ended share has its own advice.
-      if (!next.includes('exported-services/')) return undefined
+      // A share that has ended for a proxy's plan is reported in the step `tls`, with its own advice.
+      if (step === 'tls') return undefined
       return source.peer
         ? `share it: isthmus share ${service} --with ${peer}`
         : `ask the operator of ${peer} to share it: isthmus share ${service} --with YOUR_NAME`
     case 'denied':
     case 'denied-permission':
     case 'denied-by-default':
-      return next.includes('isthmus share')
-        ? undefined
-        : `"isthmus share ${service}" shows the terms; to change them: isthmus share ${service} --with ${peer} --path PATH --method METHOD`
+      return `"isthmus share ${service}" shows the terms; to change them: isthmus share ${service} --with ${peer} --path PATH --method METHOD`
     default:
       return undefined
   }

@@ -213,7 +213,15 @@ class Explanation {
       const also = unknown.length === 0 ? '' : `; its export names ${unknown.join(', ')}, but there is no such peering`
       this.#add(
         this.#withExpiry(
-          { step: 'export', state: 'failed', code: 'not-exported', text: `${text}${also}`, from, next },
+          {
+            step: 'export',
+            state: 'failed',
+            code: 'not-exported',
+            text: `${text}${also}`,
+            from,
+            next,
+            ...(peer?.guest && { isNextForShare: true }),
+          },
           destination.service,
         ),
       )
@@ -517,8 +525,10 @@ class Explanation {
     if (atName?.state === 'failed') return
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
     // An unrestricted intention at the target would give the caller more than its share. The list of shares advises the same terms.
-    if (atName && step?.state === 'failed')
+    if (atName && step?.state === 'failed') {
       step.next = `follow the warning of: isthmus share ${shellWord(this.#question.destination.service)}`
+      step.isNextForShare = true
+    }
     if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))
   }
 
@@ -529,7 +539,7 @@ class Explanation {
   #withExpiry(step: WhyStep, service: string): WhyStep {
     const { service: name, peer } = this.#question.source
     const expired = peer !== '' && step.state === 'failed' && this.#scene.expiredShare(service, { name, peer })
-    return expired ? { ...step, text: `${step.text}; ${expired.text}`, next: expired.next } : step
+    return expired ? { ...step, text: `${step.text}; ${expired.text}`, next: expired.next, isNextForShare: true } : step
   }
 
   /** Explains the terminating gateways that link the service. `plan` is undefined if a mesh gateway has passed a peer's call through. */

@@ -2,9 +2,9 @@
  * A share is an export to a peer, together with an intention for one of the peer's services. A share has no record of its own. This
  * file converts between a share's terms and its intention source. mesh/access computes the changes that create and end shares.
  */
+import { type Advice, advise } from '../../lib/text/advice.ts'
 import { isEarly } from '../../lib/time/expiry.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
 import { isExportedToPeer } from '../routing/exported.ts'
 import { isSameName } from '../names/service-name.ts'
 import { isOfCommand, kubectlName, resourcesOfItem } from './claims.ts'
@@ -128,17 +128,17 @@ export function expiryText({ name }: ServiceIntentions, source: IntentionSource)
  * How to renew an expired source, or to extend one that will expire. The text ends with the command to run. For a source that expired
  * early, that command keeps the original expiry time.
  */
-export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource, nowMs = Infinity): string {
+export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource, nowMs = Infinity): Advice {
   const verb = hasExpired(source) ? 'renew' : 'extend'
   const item = { type: 'source', source } as const
   const [resource] = isOfCommand(entry, item) ? [] : resourcesOfItem(entry, item)
   const field = resource?.startsWith('share/') ? 'another for, or a later until' : 'a later expiresAt'
-  if (resource) return `to ${verb} it, set ${field}: kubectl edit ${kubectlName(resource)}`
+  if (resource) return { Advice: `to ${verb} it, set ${field}: kubectl edit ${kubectlName(resource)}` }
   const ttl = hasExpiredEarly(source, nowMs) ? remainingText(source, nowMs) : '30d'
-  const command = `isthmus share ${shellWord(entry.name)} --with ${shellWord(`${source.name}@${source.peer}`)} --for ${ttl}`
-  if (grantOf(source)) return `to ${verb} it on the same terms: ${command}`
+  const command = ['isthmus', 'share', entry.name, '--with', `${source.name}@${source.peer}`, '--for', ttl]
+  if (grantOf(source)) return advise(`to ${verb} it on the same terms`, command)
   const reason = hasLostTerms(source) ? 'its paths and methods are no longer stored' : 'the caller was also denied'
-  return `${reason}, so add --path, --method and --rate to this command, or it allows all requests: ${command} --replace`
+  return advise(`${reason}, so add --path, --method and --rate to this command, or it allows all requests`, [...command, '--replace'])
 }
 
 /** Returns the time until the source's expiry, as a value for `--for`. */

@@ -134,7 +134,7 @@ function headline({ verdict, code, steps }: WhyReport): string {
   if (code === 'token-needed') return 'The signature decides'
   // Find out from the steps whether a peer or another partition decides. The requested name does not show that, because a redirect, a split
   // or a failover may lead elsewhere.
-  const byPartition = new Set(steps.filter(step => step.code === 'exporter-decides').map(({ text }) => text.startsWith('the partition ')))
+  const byPartition = new Set(steps.filter(step => step.code === 'exporter-decides').map(step => step.isOfPartition === true))
   if (!byPartition.has(true)) return 'The peer decides'
   return byPartition.has(false) ? 'The peer or the other partition decides' : 'The other partition decides'
 }

@@ -85,6 +85,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'peering generate-token': 'the advised peering token',
     'snapshot save': 'no backup',
   },
+  'access-text': { unshare: 'the advised command ends that', 'intention create': 'the denial that is gone' },
   'open-access': { unshare: 'the other shares of a peer' },
   'route-notes': { share: 'a route to a service that is not shared' },
   evict: {
@@ -144,7 +145,9 @@ t.test('each advised command has a test, or a reason for having none', async t =
   const tests = testFiles.map(name => readFileSync(`test/${name}.test.ts`, 'utf8'))
   for (const folder of folders)
     for (const file of readdirSync(`src/${folder}`).filter(each => each.endsWith('.ts'))) {
-      const code = readFileSync(`src/${folder}/${file}`, 'utf8').replaceAll(/^\s*(?:\/?\*|\/\/).*/gm, '')
+      const code = readFileSync(`src/${folder}/${file}`, 'utf8')
+        .replaceAll(/^\s*(?:\/?\*|\/\/).*/gm, '')
+        .replaceAll(/'isthmus'(?:,\s+'[a-z-]+')+/g, list => list.replaceAll(/',\s+'/g, ' '))
       for (const name of new Set(Array.from(code.matchAll(command), each => each[1]!).filter(each => !changesNothing.test(each)))) {
         const row = advised[file.slice(0, -3)]?.[name]
         t.ok(typeof row === 'string' ? tests.some(each => each.includes(row)) : row, `isthmus ${name}, in ${folder}/${file}`)

@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import { text } from 'node:stream/consumers'
-import { MeshError, messageOf, refusalCodes } from '../../../lib/errors.ts'
+import { MeshError, messageOf, readErrorHeaders, refusalCodes } from '../../../lib/errors.ts'
 import { PendingChange } from '../../../mesh/catalog/managed-service.ts'
 import { claimHeaders } from '../../../wire/audit.ts'
 import { nodeApi } from '../../../wire/node-link.ts'
@@ -19,18 +19,19 @@ export async function askForPending(link: ServerLink, registered: string[]): Pro
 
 /** Sends a PUT, or a GET if there is no body, and turns a refusal back into an error with a code. */
 export async function askServer(relay: Relay, path: string, token: string, body?: object): Promise<unknown> {
-  let [status, reply] = [0, '']
+  let answer: IncomingMessage
+  let reply: string
   const headers = { ...(token && { 'x-consul-token': token }), ...claimHeaders(currentActor()) }
   try {
     const sent = relay.request(path, headers, body ? 'PUT' : 'GET').on('error', () => {})
-    const [answer] = (await once(sent.end(JSON.stringify(body)), 'response')) as [IncomingMessage]
-    ;[status, reply] = [answer.statusCode!, await text(answer)]
+    ;[answer] = (await once(sent.end(JSON.stringify(body)), 'response')) as [IncomingMessage]
+    reply = await text(answer)
   } catch (error) {
     throw new MeshError(
       'unavailable',
       `No server has answered (${messageOf(error)}), and the change may still take effect. Repeat the command.`,
     )
   }
-  if (status === 200) return JSON.parse(reply)
-  throw new MeshError(refusalCodes[status] ?? 'unavailable', reply)
+  if (answer.statusCode === 200) return JSON.parse(reply)
+  throw new MeshError(refusalCodes[answer.statusCode!] ?? 'unavailable', reply, readErrorHeaders(answer.headers))
 }

@@ -2,7 +2,7 @@
  * Reports the access that remains after a token, a join token or a node is removed: only `evict` revokes certificates, and the tokens and
  * nodes that a join token has admitted outlive it.
  */
-import { shellWord } from '../../../lib/text/shell-word.ts'
+import { advise } from '../../../lib/text/advice.ts'
 import { compileRules } from '../../../mesh/acl/compile-rules.ts'
 import { joinTokenOf } from '../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken, Grants } from '../../../mesh/acl/records.ts'
@@ -82,13 +82,13 @@ export async function tokenAccess(
   const { agent } = call
   const open: OpenAccess[] = []
   if (agent.acl.mode !== 'enforce')
-    open.push({ Text: 'ACLs are not enforced, so requests need no token.', Advice: 'To end it: isthmus acl mode enforce' })
+    open.push({ Text: 'ACLs are not enforced, so requests need no token.', ...advise('To end it', ['isthmus', 'acl', 'mode', 'enforce']) })
   const deleted = new Set(tokens.flatMap(({ before, after }) => (after ? [] : before.accessorId)))
   for (const { node, accessorId } of deleted.size > 0 ? await agentlessNodes(call) : [])
     if (deleted.has(accessorId))
       open.push({
         Text: `the proxy on ${node} uses the token ${accessorId}. It keeps serving, but gets no endpoints or certificates.`,
-        Advice: `Give it another token, or: isthmus evict ${shellWord(node)}`,
+        ...advise('Give it another token, or', ['isthmus', 'evict', node]),
       })
   const withAgents = tokens
     .flatMap(({ before, after }) => (after ? [] : identitiesOf(before)))
@@ -100,12 +100,26 @@ export async function tokenAccess(
     })
   for (const { accessorId } of call.unfiltered.holders.values())
     if (deleted.delete(accessorId))
-      open.push({ Text: `the certificates of the token ${accessorId} stay valid.`, Advice: `To revoke them: isthmus evict ${accessorId}` })
+      open.push({
+        Text: `the certificates of the token ${accessorId} stay valid.`,
+        ...advise('To revoke them', ['isthmus', 'evict', accessorId]),
+      })
   const lost = tokens.flatMap(({ before, after }) => identitiesOf(before).filter(name => !after || !identitiesOf(after).includes(name)))
   open.push(...(await certificateAccess(call, 'a holder of the token', lost, rules)))
   if (tokens.some(({ before, after }) => !after && mayGetOtherCertificates(call, before))) {
     const Text = `certificates that were issued to the token stay valid until ${timeText(await agent.ca.leavesUntilMs())} at the latest.`
-    open.push({ Text, Advice: 'To stop the calls of a service before then: isthmus intention create --deny --replace SERVICE DESTINATION' })
+    open.push({
+      Text,
+      ...advise('To stop the calls of a service before then', [
+        'isthmus',
+        'intention',
+        'create',
+        '--deny',
+        '--replace',
+        'SERVICE',
+        'DESTINATION',
+      ]),
+    })
   }
   return open
 }
@@ -160,16 +174,20 @@ export async function joinTokenAccess(call: Call, { id, used, services }: JoinTo
     const facts = `${from ? ` from ${from}` : ''} at ${createTime}${on.length > 0 ? `, and runs on ${on.join(', ')}` : ''}`
     return {
       Text: `a workload enrolled as ${identitiesOf(token).join(', ')}${facts}. Its token ${accessorId} stays valid.`,
-      Advice: `To end it: isthmus evict ${accessorId}`,
+      ...advise('To end it', ['isthmus', 'evict', accessorId]),
     }
   })
   const ofNodes = nodes.map(({ name, address, joinedAt }) => ({
     Text: `the node ${name}${address && ` (${address})`} joined with it at ${timeText(joinedAt)}, and stays a member.`,
-    Advice: `To end it: isthmus evict ${shellWord(name)}`,
+    ...advise('To end it', ['isthmus', 'evict', name]),
   }))
   const known = tokens.length + nodes.length
   const others =
     used > known ? ` ${used - known} of these are gone, or not recorded: see isthmus audit ${services ? 'token' : 'node'}.` : ''
   const Text = `the join token was used ${used === 1 ? 'once' : `${used} times`}.${others}`
-  return [{ Text, Advice: known > 0 ? `To remove all that it admitted: isthmus evict ${id}` : '' }, ...ofTokens, ...ofNodes]
+  return [
+    { Text, ...(known > 0 ? advise('To remove all that it admitted', ['isthmus', 'evict', id]) : { Advice: '' }) },
+    ...ofTokens,
+    ...ofNodes,
+  ]
 }

@@ -1,11 +1,11 @@
 /** The part of an access report about `imported-services`: which callers must confirm a change, who loses access, and what stays or becomes open. */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
-import { shellWord } from '../../../lib/text/shell-word.ts'
+import { advise } from '../../../lib/text/advice.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import type { ImportedService, ImportedServices } from '../../../mesh/config/imported-services.ts'
 import { coversService, serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
-import { importCommand, importedHosts, importEntryOf, importListsOf, mayImport } from '../../../mesh/authorization/imports.ts'
+import { importedHosts, importEntryOf, importListsOf, importWords, mayImport } from '../../../mesh/authorization/imports.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import type { ProxyStream } from '../../../wire/server-link.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
@@ -63,7 +63,7 @@ export class ImportChange {
       ...created.flatMap(peer => [
         {
           Text: `every call to ${peersText(peer)} that imported-services/${peer} does not list${peer === '*' ? '' : forAll}.`,
-          Advice: 'To see the list: isthmus import',
+          ...advise('To see the list', ['isthmus', 'import']),
         },
         ...this.#replaced(peer),
       ]),
@@ -71,7 +71,7 @@ export class ImportChange {
         .filter(({ stream }) => by.allows('service', 'read', stream.service))
         .map(({ stream: { service: caller }, target }) => ({
           Text: `${caller} has ${shown(target)} as an upstream, or has called it recently.`,
-          Advice: `To allow it: ${importCommand(caller, target)}`,
+          ...advise('To allow it', importWords(caller, target)),
         })),
     ]
   }
@@ -86,7 +86,10 @@ export class ImportChange {
         .filter(({ host }) => !keptHosts.has(host) && !serviceOfHost(hosts, host))
         .map(({ host, service, peer }) => ({
           Text: `${host} no longer leads to ${peer}, so apps resolve it by DNS, outside the mesh.`,
-          Advice: `To refuse calls to it instead${this.#after.some(each => each.name === peer) ? '' : `, and all other calls to ${peer}`}: isthmus import ${shellWord(shown({ service, peer }))} --host ${shellWord(host)}`,
+          ...advise(
+            `To refuse calls to it instead${this.#after.some(each => each.name === peer) ? '' : `, and all other calls to ${peer}`}`,
+            ['isthmus', 'import', shown({ service, peer }), '--host', host],
+          ),
         })),
       ...[...envoys].map(service => ({
         Text: `the Envoy of ${service} refuses new calls, but closes open connections and streams only at its drain time, ten minutes by default.`,
@@ -109,7 +112,7 @@ export class ImportChange {
       .filter(({ name, caller }) => mayImport(this.#before, caller, name, peer) && !mayImport(this.#after, caller, name, peer))
       .map(({ name, caller }) => ({
         Text: `${callerText(caller)} calling ${name}@${peer}, because ${name}@* applies only to peers without imports of their own.`,
-        Advice: `To allow it at every peer: ${importCommand(caller, { service: name, peer: '*' })} --all-peers`,
+        ...advise('To allow it at every peer', [...importWords(caller, { service: name, peer: '*' }), '--all-peers']),
       }))
   }
 
@@ -125,7 +128,7 @@ export class ImportChange {
       .filter(kept => lost.some(isStillAllowed(kept)))
       .map(({ name, caller, isForAllPeers }) => ({
         Text: `${callerText(caller)} may call ${name}@${after.name}${isForAllPeers ? ', by an import from all peers' : ''}.`,
-        Advice: `To end it: isthmus unimport ${shellWord(`${name}@${after.name}`)} --for ${shellWord(caller)}`,
+        ...advise('To end it', ['isthmus', 'unimport', `${name}@${after.name}`, '--for', caller]),
       }))
   }
 
@@ -137,7 +140,7 @@ export class ImportChange {
         Text: fallback
           ? `imported-services/* now decides who may call ${peer}.`
           : `every local service may now call ${peersText(peer)}, because no imported-services entry applies.`,
-        Advice: `To refuse them all: isthmus unimport --peer ${shellWord(peer)}`,
+        ...advise('To refuse them all', ['isthmus', 'unimport', '--peer', peer]),
       },
     ]
   }

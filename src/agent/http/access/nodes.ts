@@ -1,5 +1,5 @@
 /** Reports the access that remains after a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
-import { shellWord } from '../../../lib/text/shell-word.ts'
+import { advise } from '../../../lib/text/advice.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { proxyStreams, withoutStream } from '../../traffic/confirm-change.ts'
 import { proxyNames } from '../../traffic/registered-proxies.ts'
@@ -37,16 +37,16 @@ export async function accessAfterLeave(call: Call, nameOrId: string): Promise<()
         : [
             {
               Text: `the node ${node} is connected, so it has not left.`,
-              Advice: `To remove it with its tokens: isthmus evict ${shellWord(node)}`,
+              ...advise('To remove it with its tokens', ['isthmus', 'evict', node]),
             },
           ]
     if (services.length === 0) return []
     const tokens =
       accessors.length > 0
-        ? `${isShared ? 'Other nodes use the same token. To evict them, too' : 'To end it'}: isthmus evict ${accessors[0]}`
-        : 'If the host is not trusted, find them with isthmus acl token list, and evict each accessor.'
+        ? advise(isShared ? 'Other nodes use the same token. To evict them, too' : 'To end it', ['isthmus', 'evict', accessors[0]!])
+        : { Advice: 'If the host is not trusted, find them with isthmus acl token list, and evict each accessor.' }
     return [
-      { Text: `the proxies on ${node} follow their last rules if they still run, and its tokens stay valid.`, Advice: tokens },
+      { Text: `the proxies on ${node} follow their last rules if they still run, and its tokens stay valid.`, ...tokens },
       ...(await certificateAccess(call, node, services, accessRules(unfiltered, agent, by))),
     ]
   }

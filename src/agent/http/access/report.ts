@@ -3,8 +3,8 @@
  * The audit writer collects the committed changes for every route (attributed.ts), so a new endpoint that changes config entries, peerings
  * or tokens gets a report without any code of its own.
  */
+import { advise } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
-import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
@@ -182,7 +182,9 @@ export function reportOf(
   { Refused = [], ...effects }: Pick<AccessReport, 'Refused' | 'Allowed' | 'Notes'> = {},
 ): AccessReport {
   const IsEnforced = !unconfirmed.some(({ lacking }) => lacking === 'gateway' || (lacking === 'sidecar' && !isCutAtGateways))
-  const distinct = (items: readonly OpenAccess[]) => [...new Map(items.map(({ Text, Advice }) => [Text, { Text, Advice }])).values()]
+  const distinct = (items: readonly OpenAccess[]) => [
+    ...new Map(items.map(({ Text, Advice, Command }) => [Text, { Text, Advice, ...(Command && { Command }) }])).values(),
+  ]
   return shortened(
     { IsEnforced, Confirmed, Unconfirmed: distinct(unconfirmed), Open: distinct(open), Refused: distinct(Refused), ...effects, Omitted: 0 },
     maxLength,
@@ -196,12 +198,12 @@ export function reportOf(
 function staleCallers({ service, to }: { service: string; to: { peer?: string | undefined } }): OpenAccess {
   return {
     Text: `a sidecar of ${service} that has not confirmed may admit callers of ${to.peer} whose access was revoked while it was cut off.`,
-    Advice: `Reconnect or stop it. Until then, to end it: isthmus unshare ${shellWord(service)} --peer ${shellWord(to.peer!)}`,
+    ...advise('Reconnect or stop it. Until then, to end it', ['isthmus', 'unshare', service, '--peer', to.peer!]),
   }
 }
 
 function leftoversOf(peer: string, rules: AccessRules): OpenAccess[] {
   if (!rules.isExported('*', { peer }) && !rulesOf(rules.intentions).some(each => each.source.peer === peer)) return []
   const Text = `the exports and intentions for ${peer} stay, and apply to the next peering of that name.`
-  return [{ Text, Advice: `To end it: isthmus peering offboard --name ${shellWord(peer)}` }]
+  return [{ Text, ...advise('To end it', ['isthmus', 'peering', 'offboard', '--name', peer]) }]
 }

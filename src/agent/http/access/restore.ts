@@ -1,11 +1,11 @@
 /** Reports the access that restoring a backup reopens or ends, in every partition, and the proxies that do not enforce the restored rules. */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
+import { advise } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
-import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
-import { accessLines } from '../../../wire/access-report.ts'
+import { reportLines } from '../../../wire/access-report.ts'
 import type { Tables } from '../../catalog/tables/tables.ts'
 import { allProxies } from '../../sharing/enforcing-proxies.ts'
 import { type RestrictingParts, confirmRestriction } from '../../traffic/open-restrictions.ts'
@@ -66,13 +66,14 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
           .filter(each => each.caller.peer)
           .map(({ text }) => ({ Text: `${text}.`, Advice: 'If it needs that access, repeat the share command with those terms.' })),
       ]
-      const lines = accessLines(reportOf(confirmed, unconfirmed, open, false, { Refused, Notes: effectLists(effects).Notes })).map(line =>
-        line.replace(/^Still open/, 'Open again'),
-      )
+      const report = reportOf(confirmed, unconfirmed, open, false, { Refused, Notes: effectLists(effects).Notes })
+      const lines = reportLines(report, 'Open again')
       for (const { peer } of after.parts.tables.suspensions().value)
-        lines.push(`The suspension of ${peer} stays: the shares of its Kubernetes resources end again as soon as the server has read them.`)
-      if (partition === defaultPartition) return lines
-      return lines.map(line => `Partition ${partition}: ${line}${line.includes(': isthmus ') ? ` --partition ${partition}` : ''}`)
+        lines.push({
+          text: `The suspension of ${peer} stays: the shares of its Kubernetes resources end again as soon as the server has read them.`,
+        })
+      if (partition === defaultPartition) return lines.map(each => each.text)
+      return lines.map(({ text, command }) => `Partition ${partition}: ${text}${command ? ` --partition ${partition}` : ''}`)
     })
     return (await Promise.all(reports)).flat()
   }
@@ -80,7 +81,7 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
 
 function reopened({ caller, name, text, isPartial }: AccessChange): OpenAccess {
   const again = isPartial ? 'If the later terms are right, set them again. ' : ''
-  return { Text: `${text}, as in the backup.`, Advice: again + revocationAdvice(caller, name) }
+  return { Text: `${text}, as in the backup.`, ...revocationAdvice(caller, name, `${again}To end it`) }
 }
 
 function partitionsOf(cluster: Cluster): Parts[] {
@@ -108,7 +109,7 @@ function revertedGuestSettings(before: readonly string[], after: readonly string
   return [
     {
       Text: 'guests that rely on the domain or server certificate from after the backup can no longer connect.',
-      Advice: `To set them again: isthmus guest configure ${before.map(each => shellWord(each)).join(' ')}`,
+      ...advise('To set them again', ['isthmus', 'guest', 'configure', ...before]),
     },
   ]
 }
@@ -120,7 +121,7 @@ function revertedEntries(before: ReadonlyMap<string, object> | undefined, after:
   return [
     {
       Text: `restrictions that were added to these entries after the backup are gone: ${listed(names, maxNamed)}.`,
-      Advice: 'To see the changes and repeat them: isthmus audit',
+      ...advise('To see the changes and repeat them', ['isthmus', 'audit']),
     },
   ]
 }

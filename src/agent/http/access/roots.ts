@@ -1,5 +1,6 @@
 /** Finds the peers, hosts and proxies of all partitions that lack the CA's current roots, and says what that means for each. */
 import { setTimeout as delay } from 'node:timers/promises'
+import { advise } from '../../../lib/text/advice.ts'
 import { selfIssued } from '../../../lib/tls/self-issued.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
@@ -166,7 +167,7 @@ export async function reportRoots(
   }
   const backups = {
     Text: 'a server that is restored from an earlier backup trusts the dropped root again.',
-    Advice: 'Save a new one: isthmus snapshot save FILE',
+    ...advise('Save a new one', ['isthmus', 'snapshot', 'save', 'FILE']),
   }
   const report = reportOf(proxies.confirmed, [...parties, ...proxies.unconfirmed], isDrop ? [...guests, copies, backups] : [])
   return isDrop ? report : { ...report, Unconfirmed: [...report.Unconfirmed, ...guests, copies] }

@@ -28,10 +28,7 @@ export function registerGuest(program: Command, context: CliContext): void {
   const command = <F extends object>(name: string, description: string, action: (call: AgentCall<F>) => Promise<void>) =>
     agentCommand<F>(guest, name, description, context, call =>
       action(call).catch((error: unknown) => {
-        // Remove the wrapper "Unexpected response code: 4xx (...)". The agent's message ends with a command, which could not be pasted with
-        // the closing parenthesis.
-        if (error instanceof UserError)
-          error.message = withFlags(error.message.replace(/Unexpected response code: 4\d\d \((.*)\)$/, '$1'), call.sameAgent)
+        if (error instanceof UserError) error.message = withFlags(error.message, call.sameAgent)
         throw error
       }),
     )
@@ -79,7 +76,7 @@ async function create(call: AgentCall<Flags>): Promise<void> {
   }
   const { Guest } = await write(call, name, body, 0)
   const share = `isthmus share SERVICE --with ${Guest.Callers[0]!.Name}@${name}`
-  if (call.flags.format !== 'json') say(call.context, withFlags(`To share a service: ${share}`, call.sameAgent))
+  if (call.flags.format !== 'json') say(call.context, `To share a service: ${share}${call.sameAgent}`)
 }
 
 async function update(call: AgentCall<Flags>): Promise<void> {

@@ -1,5 +1,6 @@
 /** POST /v1/isthmus/evict: removes a stray workload or host with the tokens that would let it return, and revokes its certificates. */
 import { MeshError } from '../../../../lib/errors.ts'
+import { advise } from '../../../../lib/text/advice.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { joinTokenOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken } from '../../../../mesh/acl/records.ts'
@@ -214,7 +215,7 @@ function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly
     .flatMap(token => {
       const same = identitiesOf(token).filter(each => services.has(each))
       const Text = `the token ${token.accessorId} was enrolled for ${same.join(', ')} too, and no node uses it now. The workload may have kept it.`
-      return same.length > 0 ? [{ Text, Advice: `To end it: isthmus evict ${token.accessorId}` }] : []
+      return same.length > 0 ? [{ Text, ...advise('To end it', ['isthmus', 'evict', token.accessorId]) }] : []
     })
 }
 
@@ -259,7 +260,7 @@ async function waysBack(
   return [
     ...valid.map(({ node, accessorId }) => ({
       Text: `${node} has the token ${accessorId}, and can register again with it. It was not deleted, because it has policies or roles, or no registered service uses it.`,
-      Advice: `To end it: isthmus evict ${accessorId}`,
+      ...advise('To end it', ['isthmus', 'evict', accessorId]),
       isCertain: true,
     })),
     ...members.flatMap(({ name, joinToken }) => [
@@ -267,7 +268,7 @@ async function waysBack(
         ? [
             {
               Text: `${name} can join again with the join token ${joinToken}.`,
-              Advice: `To end it: isthmus join-token revoke ${joinToken}`,
+              ...advise('To end it', ['isthmus', 'join-token', 'revoke', joinToken!]),
               isCertain: true,
             },
           ]

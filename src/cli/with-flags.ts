@@ -10,8 +10,8 @@ const commands = [
 const commandInText = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`, 'g')
 
 /**
- * `command` has the words of the command with which the advice ends (lib/text/advice.ts). Without it, as from an earlier release, the text
- * is searched for commands, up to its first JSON object, which is a config entry.
+ * `command` has the words of the command with which the advice ends (lib/text/advice.ts). Warnings, problems, the steps of `why` and earlier
+ * releases send none, so their text is searched for commands, up to its first JSON object, which is a config entry.
  */
 export function withFlags(advice: string, flags: string, command?: readonly string[]): string {
   if (command) return `${advice}${flags}`

@@ -40,9 +40,10 @@ void t.test('another partition of a peer is another cluster', async t => {
 })
 
 void t.test('a cluster with two names can renew both', async t => {
-  const { north, establish } = await scene(t)
+  const { east, north, establish } = await scene(t)
   const second = { ...plain, otherName: 'north' }
   t.strictSame(await establish('polar', await tokenOf(north, 'other')), second, 'the second name is reported')
+  await until(() => east.state('polar') === 'ACTIVE' && north.state('other') === 'ACTIVE')
   t.strictSame(await establish('polar', await tokenOf(north, 'other')), second, 'also at its renewal')
   t.strictSame(await establish('north', await tokenOf(north)), plain, 'the first name carries the calls')
 })

@@ -73,8 +73,7 @@ async function simulate(seed: number): Promise<void> {
     const items = listed.get(host)!
     const file = await fileOf(isSingleFile ? '/access.yaml' : `/access/${pick(['a', 'b'])}.yaml`, items)
     const before = new Map(keys.map(key => [key, { wasOpen: isOpen(key), expiresAt: cluster.open.shares[key]?.expiresAt }]))
-    const wasRecorded = (key: string) => key in (cluster.records[host]?.shares ?? {})
-    const recorded = keys.filter(wasRecorded)
+    const recorded = new Set(Object.keys(cluster.records[host]?.shares ?? {}))
     cluster.fail(fault, Math.floor(random() * 12))
     const listing = { path: isSingleFile ? file.path : '/access', files: [file] }
     const result = await applyFiles(cluster.apiOf(host), listing, { node: host, signal: new AbortController().signal }).catch(
@@ -92,7 +91,7 @@ async function simulate(seed: number): Promise<void> {
         barred.delete(key)
       }
       if (isOpened && removed.has(key)) forgetEnds(key)
-      if (isOpened && recorded.includes(key)) counts['withdrawn items reopened'] += 1
+      if (isOpened && recorded.has(key)) counts['withdrawn items reopened'] += 1
       if (isOpened) removed.delete(key)
       if (isSingleFile && !items.has(key)) removed.add(key)
       const mustOpen = items.has(key) && !hasFaults && !wasRestored && !hasTimePassed && !endedPairs.has(pairOf(key))

@@ -15,7 +15,7 @@ import { UserError } from '../../lib/user-error.ts'
 import { parseAppUrl, parseServerName } from '../../mesh/catalog/app-url.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { hostSource } from '../../mesh/catalog/source-address.ts'
-import { checkImportedServices, emptyImports } from '../../mesh/config/imported-services.ts'
+import { importProblem } from '../../mesh/config/imported-services.ts'
 import { readRate } from '../../mesh/config/rate.ts'
 import { validOrigin } from '../../mesh/match/allowed-origin.ts'
 import { isHostHeader } from '../../mesh/match/host-rewrite.ts'
@@ -175,8 +175,8 @@ const importItem = parsedBy(
       throw new UserError('a port leads to one service; leave out listen, or name the service and its peer')
     if (allPeers && peer !== '*') throw new UserError("all-peers needs a service such as 'db@*'")
     const [callers, hosts, origins] = [listedCallers ?? (given ? [] : [hostService]), host.map(hostKey), allowed.map(validOrigin)]
-    const problem = checkImportedServices({ ...emptyImports(peer), services: [{ name: service, callers, hosts }] })
-    if (problem !== undefined) throw new UserError(problem.replace(/^\w+\[\d+\]\.\w+: /, ''))
+    const problem = importProblem(peer, { name: service, callers, hosts })
+    if (problem !== undefined) throw new UserError(problem)
     const port = given && requestedPort(PortRequest.parse({ service, peer, listen: given, allowedOrigins: origins }), undefined)
     const address = port ? hostPort(port.localBindAddress!, port.localBindPort!) : undefined
     const listen = given && isAutoPort(given) ? address!.replace(/\d+$/, 'auto') : address

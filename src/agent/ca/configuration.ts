@@ -113,13 +113,21 @@ export function knownMembers(object: object, names: readonly string[]): Record<s
   return Object.fromEntries(members.filter(([name]) => name !== undefined)) as Record<string, unknown>
 }
 
-export function providerError(problem: string): MeshError {
-  return new MeshError('invalid', `error configuring provider: ${problem}`)
+/** The message has Consul's prefix, which suits only the response to a change of the configuration. */
+export class ProviderError extends MeshError {
+  readonly problem: string
+
+  constructor(problem: string) {
+    super('invalid', `error configuring provider: ${problem}`)
+    this.problem = problem
+  }
 }
+
+export const providerError = (problem: string) => new ProviderError(problem)
 
 function pemText(name: string, value: unknown): string {
   if (value === undefined || value === null) return ''
-  if (typeof value !== 'string') throw new MeshError('invalid', `error configuring provider: ${name} is not a text`)
+  if (typeof value !== 'string') throw providerError(`${name} is not a text`)
   return value.trim()
 }
 
@@ -164,10 +172,7 @@ function ttl(config: Record<string, unknown>, name: string): number {
   const value = config[name]
   const ms = typeof value === 'number' ? value / 1e6 : parseDuration(String(value))
   if (ms === undefined || !Number.isFinite(ms)) {
-    throw new MeshError(
-      'invalid',
-      `error configuring provider: error decoding config: ${name}: time: invalid duration ${JSON.stringify(value)}`,
-    )
+    throw providerError(`error decoding config: ${name}: time: invalid duration ${JSON.stringify(value)}`)
   }
   return ms
 }
@@ -177,7 +182,7 @@ function number(config: Record<string, unknown>, name: string, otherwise: number
   if (value === undefined || value === null || value === '') return otherwise
   const read = Number(value)
   if (!Number.isFinite(read)) {
-    throw new MeshError('invalid', `error configuring provider: error decoding config: ${name}: ${JSON.stringify(value)} is not a number`)
+    throw providerError(`error decoding config: ${name}: ${JSON.stringify(value)} is not a number`)
   }
   return read === 0 && name === 'PrivateKeyBits' ? otherwise : read
 }

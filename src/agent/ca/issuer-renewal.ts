@@ -11,6 +11,7 @@ import { actingAs } from '../lib/actor.ts'
 import type { CaRoot } from '../catalog/tables/tables.ts'
 import type { IssuerSource } from './issuer.ts'
 import { signerCertificate, signingEndMs, validityOf } from './root.ts'
+import { ProviderError } from './configuration.ts'
 
 const pollMs = 5000
 const loginEveryMs = 86_400_000
@@ -106,7 +107,7 @@ export class IssuerRenewal {
   }
 }
 
-const textOf = (error: unknown) => messageOf(error).replace('error configuring provider: ', '')
+const textOf = (error: unknown) => (error instanceof ProviderError ? error.problem : messageOf(error))
 
 /**
  * Returns the time at which the fraction `share` of the signing certificate's lifetime has passed. It uses the actual lifetime, which Vault

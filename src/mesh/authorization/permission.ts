@@ -38,6 +38,8 @@ export interface PermissionMatch {
   matches: boolean
   /** Names the part that does not match: `method`, `path`, `header x-role`, or a problem with the token. */
   why: string
+  /** Set if `why` names a header. */
+  isOfHeader?: boolean
 }
 
 export class Permissions {
@@ -94,6 +96,7 @@ export class Permissions {
           allow,
           matches: false,
           why: part < firstHeader ? partNames[part]! : `header ${each.headerNames[part - firstHeader]}`,
+          ...(part >= firstHeader && { isOfHeader: true }),
         }
       }
       const unmet = jwt === undefined ? undefined : unmetRequirement(jwt, tokens)

@@ -164,11 +164,11 @@ function whyNotApplied(source: Source, caller: ServiceName): string {
   return 'a more specific intention applies'
 }
 
-function permissionView({ permission, allow, matches, why }: PermissionMatch, source: Source, decision: Decision) {
+function permissionView({ permission, allow, matches, why, isOfHeader }: PermissionMatch, source: Source, decision: Decision) {
   const { http = {}, action } = source.permissions![permission]!
   const { pathExact, pathPrefix, pathRegex, methods = [] } = http
   const asked: Record<string, string> = { method: methods.join(','), path: pathExact || pathPrefix || pathRegex || '' }
-  const condition = why.startsWith('header ') ? why : why in asked ? `${why} ${asked[why]}` : undefined
+  const condition = isOfHeader ? why : why in asked ? `${why} ${asked[why]}` : undefined
   return {
     permission,
     action: action || (allow ? 'allow' : 'deny'),

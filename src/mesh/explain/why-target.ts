@@ -104,7 +104,7 @@ function endpointsStep(plan: UpstreamPlan, facts: TargetFacts): WhyStep {
     }
   }
   const text = `${endpoints.length} endpoint${endpoints.length === 1 ? '' : 's'} of ${service}, ${healthy} healthy, by the catalog of this agent`
-  const lost = endpoints.filter(each => each.healthy && each.health.includes('serfHealth is critical')).length
+  const lost = plan.endpoints.filter(each => each.healthy && each.isLost).length
   const doubt = lost === 0 ? '' : `; the agent of ${lost} of these does not answer, and calls to them time out if their host is down`
   if (healthy > 0) return { step: 'endpoints', state: 'ok', text: text + doubt, endpoints }
   const next = endpoints.every(each => each.health.includes(podCheck.checkId))

@@ -127,8 +127,8 @@ export class NameResolver {
   }
 
   /** Logs a failed call to a host outside the mesh. Call it if the client will show only a status or a reset. */
-  logOutsideFailure(body: string): void {
-    this.#failures.report('warn', '', body.replace(/^isthmus: |\n$/g, ''))
+  logOutsideFailure(text: string): void {
+    this.#failures.report('warn', '', text)
   }
 
   /** Returns a connection record for the access log, for calls to a name that has no upstream. */

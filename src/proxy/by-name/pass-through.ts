@@ -50,7 +50,7 @@ export function passRequests(
   const open = async () => (server ? dial(server, outside) : withTls(await reach(to, former, outside), to))
   const failed = (error: unknown) => {
     const failure = failureOf(to, error, server && former)
-    report?.(failure.body!)
+    report?.(failure.text!)
     return failure
   }
   return new PlainHttp1({
@@ -143,9 +143,6 @@ function failureOf({ host, port }: HostPort, error: unknown, proxy?: FormerProxy
   const cause = messageOf(error) || (error as NodeJS.ErrnoException).code
   const way = proxy ? ` through the proxy in ${proxy.variable}` : ''
   const hint = /\.consul\.?$/i.test(host) ? '; names in the mesh are SERVICE.virtual.consul and SERVICE.virtual.PEER.consul' : ''
-  return {
-    reset: 'remote connection failure',
-    status: 502,
-    body: `isthmus: cannot connect to ${hostPort(host, port)}${way}: ${cause}${hint}\n`,
-  }
+  const text = `cannot connect to ${hostPort(host, port)}${way}: ${cause}${hint}`
+  return { reset: 'remote connection failure', status: 502, body: `isthmus: ${text}\n`, text }
 }

@@ -20,7 +20,7 @@ const maxHandlers = 16
 const notForProxy = refusedWith(400, 'this is an HTTP proxy: set http_proxy to its address, and request an http:// URL or use CONNECT')
 
 function refusedWith(status: number, text: string): Refused {
-  return { ok: false, status, body: `isthmus: ${text}\n`, reason: 'no-route' }
+  return { ok: false, status, body: `isthmus: ${text}\n`, text, reason: 'no-route' }
 }
 
 /** The response for a name that cannot be resolved. It is never 404, which the app would mistake for a response of the service. */
@@ -157,7 +157,7 @@ export class ProxyRequests implements RequestHandler {
     if (key === undefined) {
       const passed = refusedOutside(to, resolver) ?? (await passConnection(to, head, this.#formerProxy))
       if (!('socket' in passed)) {
-        resolver.logOutsideFailure(passed.body ?? '')
+        resolver.logOutsideFailure(passed.text ?? passed.body ?? '')
         return refuse(socket, passed)
       }
       const { socket: server, response } = passed
@@ -176,7 +176,7 @@ export class ProxyRequests implements RequestHandler {
     }
     const withheld = found.refusal()
     if (withheld) {
-      resolver.logRefusal(key, { reason: 'not-imported', text: withheld.body.replace(/^isthmus: |\n$/g, '') }, socket)
+      resolver.logRefusal(key, { reason: 'not-imported', text: withheld.text ?? withheld.body }, socket)
       return refuse(socket, withheld)
     }
     socket.write(established, 'latin1')

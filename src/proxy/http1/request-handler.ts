@@ -68,6 +68,8 @@ export interface Refused {
   status: number
   /** Response body, sent as text/plain. */
   body: string
+  /** The reason as a log states it, if that differs from the body. */
+  text?: string
   /** Reason for the outcome; `ok` for a redirect. */
   reason: FailureReason | 'ok' | typeof noWebSocketsText
   /** Further response fields: names and values in turn. */
@@ -85,6 +87,8 @@ export interface ConnectFailure {
   reset: string
   status?: number
   body?: string
+  /** See `Refused.text`. */
+  text?: string
 }
 
 /**

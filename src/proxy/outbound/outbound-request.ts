@@ -50,11 +50,11 @@ const retryAfterMs = 10
  * peer offers no address for a service that it exports. Undefined for other problems.
  */
 export function refusalOf(problem: UpstreamProblem | undefined): Refused | undefined {
-  if (isRefusal(problem)) return { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, reason: problem.code }
+  if (isRefusal(problem)) return { ok: false, status: 403, body: `isthmus: ${problem.text}\n`, text: problem.text, reason: problem.code }
   if (problem?.code !== 'peer-unavailable') return undefined
   const { text, code, expiresAt = '' } = problem
   if (Date.parse(expiresAt) <= Date.now()) return refusalOf({ code: 'share-ended', text: `the share expired at ${expiresAt}` })
-  return { ok: false, status: 503, body: `isthmus: ${text}\n`, reason: code }
+  return { ok: false, status: 503, body: `isthmus: ${text}\n`, text, reason: code }
 }
 
 /** A request head of HTTP/1.1 or HTTP/2. */

@@ -22,6 +22,8 @@ export function readAhead(socket: Socket, bytes: number): Duplex {
   socket.on('end', () => stream.push(null))
   socket.on('error', (error: Error) => stream.destroy(error))
   socket.on('close', () => stream.destroy())
+  // Node would now shut the stream down, and fails an internal assertion if the session writes its GOAWAY during that shutdown.
+  stream.on('end', () => stream.destroy())
   // node:http2 applies these two settings only to sockets that it is given directly.
   socket.setNoDelay(true)
   if (socket instanceof TLSSocket) socket.disableRenegotiation()

@@ -1,7 +1,7 @@
 /** Two ends of node:http2 that both write more than the kernel buffers. */
 import { once } from 'node:events'
-import { connect, createServer, type ServerHttp2Stream } from 'node:http2'
-import { createServer as createTcpServer, type AddressInfo } from 'node:net'
+import { connect, createServer, type ServerHttp2Session, type ServerHttp2Stream } from 'node:http2'
+import { connect as connectTcp, createServer as createTcpServer, type AddressInfo } from 'node:net'
 import t from 'tap'
 import { readAhead } from '../../../src/agent/lib/read-ahead.ts'
 
@@ -28,4 +28,20 @@ t.test('they do not deadlock if one reads ahead', async t => {
     return size
   })
   t.same(await Promise.all(received), [bytes, bytes])
+})
+
+t.test('a session can be destroyed just after its peer has closed the connection', async t => {
+  const http2 = createServer()
+  const server = createTcpServer(socket => {
+    // The shutdown of a TLS socket can take several turns of the event loop.
+    socket._final = done => void setTimeout(done, 50)
+    http2.once('session', session => socket.once('end', () => setImmediate(() => session.destroy())))
+    http2.emit('connection', readAhead(socket, 1024))
+  })
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  t.teardown(() => void server.close())
+  const client = connectTcp((server.address() as AddressInfo).port, '127.0.0.1')
+  client.once('data', () => setTimeout(() => client.end(), 50))
+  const [session] = (await once(http2, 'session')) as [ServerHttp2Session]
+  await t.resolves(once(session, 'close'), 'the process survives')
 })

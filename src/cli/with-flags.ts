@@ -1,19 +1,29 @@
 /** Adds connection flags such as --http-addr to the `isthmus` commands in a message, so that the user can paste and run them. */
+import { type AdviceText, commandLine } from '../lib/text/advice.ts'
 
-/** The commands that advice means for the same agent. Others, such as `check` and `services`, are advised for other clusters and hosts. */
-const commands = [
+/** The commands that earlier releases advise for the same agent. Others, such as `check`, are advised for other clusters and hosts. */
+const earlierCommands = [
   'sidecar|gateway|share|unshare|remove-app|import|unimport|evict|force-leave|members|audit|invite(?= [a-z\\d])|accept',
   'peering (?:read|establish|offboard|update|forget-copy|generate-token(?= --name))',
   '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot|operator key) [a-z-]+',
   'intention create|acl (?:mode|report|set-agent-token)|(?<=See why: isthmus )why',
 ]
-const commandInText = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`, 'g')
+export const earlierCommand = new RegExp(String.raw`\bisthmus (?:${earlierCommands.join('|')})\b`, 'g')
 
 /**
- * `command` has the words of the command with which the advice ends (lib/text/advice.ts). Warnings, problems, the steps of `why` and earlier
- * releases send none, so their text is searched for commands, up to its first JSON object, which is a config entry.
+ * Appends `flags` to each command of the advice. An earlier release sends no commands, so a plain string is searched for them, up to its
+ * first JSON object, which is a config entry.
  */
-export function withFlags(advice: string, flags: string, command?: readonly string[]): string {
-  if (command) return `${advice}${flags}`
-  return advice.replace(/^.*?(?=\{"|$)/s, head => head.replace(commandInText, found => `${found}${flags}`))
+export function withFlags(advice: AdviceText, flags: string): string {
+  if (typeof advice === 'string') return advice.replace(/^.*?(?=\{"|$)/s, head => head.replace(earlierCommand, found => `${found}${flags}`))
+  // One command can be the beginning of another, so the longest is tried first.
+  const commands = advice.commands.map(words => ({ words, line: commandLine(words) })).sort((a, b) => b.line.length - a.line.length)
+  let [result, rest] = ['', advice.text]
+  while (rest !== '') {
+    const found = commands.find(({ line }) => line !== '' && rest.startsWith(line) && !/^[.,:]*[\w@%+=/-]/.test(rest.slice(line.length)))
+    // The last --partition counts, and that of the command must stay in effect.
+    result += found ? found.line + (found.words.includes('--partition') ? flags.replace(/ --partition \S+/, '') : flags) : rest[0]
+    rest = rest.slice(found?.line.length ?? 1)
+  }
+  return result
 }

@@ -57,7 +57,7 @@ export interface GuestResult {
 export interface SettingsConfirmation {
   Access: AccessReport
   /** The reasons why gateways cannot use the certificate files. */
-  Problems: { Text: string; Advice: string }[]
+  Problems: { Text: string; Advice: string; Commands?: string[][] | undefined }[]
 }
 
 export const ConvertRequest = z.object({

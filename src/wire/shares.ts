@@ -83,6 +83,8 @@ export interface ShareRow {
   ExpiredEarly?: boolean | undefined
   /** How to renew or extend the share. Absent if it has no expiry, or if the caller is denied. */
   Renewal?: string | undefined
+  /** The words of the commands in `Renewal` (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
   /**
    * The allowed paths and methods in the form that PUT accepts; for an expired share, the ones that a renewal would allow. Absent if they
    * cannot express the share's rules.

@@ -16,7 +16,7 @@ export type StatusProblem = TrafficView['Problems'][number]
 export const agentProblemsPath = '/v1/isthmus/agent-problems'
 /** A POST makes the asked agent call its webhooks, and returns an `AgentProblem` for each that fails. */
 export const notifyTestPath = '/v1/isthmus/notify-test'
-export type AgentProblem = Pick<StatusProblem, 'Text' | 'Advice'>
+export type AgentProblem = Pick<StatusProblem, 'Text' | 'Advice' | 'Commands'>
 
 interface Called {
   /** The last successful call in RFC 3339, up to two minutes early. Empty if none is recorded. */

@@ -385,7 +385,7 @@ void t.test('a printed command is for the agent that was asked, without its toke
   t.match((await elsewhere(['intention', 'check', 'web@east', 'api', ...asked])).stderr, `isthmus why web@east api --http-addr ${url}\n`)
   t.match((await elsewhere(['intention', 'match', 'db', ...asked])).stderr, `'*' db --http-addr ${url}, or set`)
   const why = await elsewhere(['why', 'web', 'api', ...asked])
-  t.match(why.stdout, `next: register web with Connect.SidecarService and run: isthmus sidecar --http-addr ${url} --for web\n`)
+  t.match(why.stdout, `next: register web with Connect.SidecarService and run: isthmus sidecar --for web --http-addr ${url}\n`)
 })
 
 void t.test('kv: put, get and delete, with their conditions', async t => {

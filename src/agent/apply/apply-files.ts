@@ -1,4 +1,5 @@
 /** One run of `isthmus apply`: reads the record and what is open, makes the plan, and executes it. README.md explains the design. */
+import { plainText } from '../../lib/text/advice.ts'
 import type { Applied } from '../../mesh/records/applied-files.ts'
 import type { OpenItems } from '../../mesh/records/open-items.ts'
 import { type ApplyResult, type Listing, historyPath, openItemsPath } from '../../wire/apply.ts'
@@ -44,7 +45,7 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
     execution.clockOffsetMs = nowMs - Date.now()
     const { applied, events, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs })
     if (events.length > 0 && !isDryRun) await api('PUT', historyPath, { events }).catch(recordFailure)
-    const ended = Array.from(endedItems(withoutWithdrawn(applied, steps), open), each => `${each.text} ${each.advice}`)
+    const ended = Array.from(endedItems(withoutWithdrawn(applied, steps), open), each => `${each.text} ${plainText(each.advice)}`)
     // The former failures last until this run has shown that they are over.
     record.applied = {
       ...applied,

@@ -2,6 +2,7 @@
  * Reports partial backups and restores as problems, because the API answers them with status 200 and most clients ignore the rest of the
  * response.
  */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
 import type { Facts } from './findings.ts'
@@ -17,7 +18,7 @@ export function* backupProblems({ unfinishedRestore, partialRestore, isBackupPar
       kind: 'restore-partial',
       severity: 'critical',
       text: `A restore started ${age(unfinishedRestore.startedMs)} ago and has not finished, so old and restored data may be mixed.`,
-      advice: 'Unless it is still running, repeat it: isthmus snapshot restore FILE',
+      advice: advised`Unless it is still running, repeat it: ${isthmus`snapshot restore FILE`}`,
     }
   } else if (partialRestore && nowMs - partialRestore.atMs < partialRestoreMs) {
     yield {
@@ -30,8 +31,7 @@ export function* backupProblems({ unfinishedRestore, partialRestore, isBackupPar
     yield {
       kind: 'backup-partial',
       text: 'The latest backup cannot restore the CA, ACL tokens or peerings without the cluster key.',
-      advice:
-        "If you keep a copy of the key, add --without-key or ?without-key. Otherwise use a management token, or run as the agent's user: isthmus snapshot save FILE",
+      advice: advised`If you keep a copy of the key, add --without-key or ?without-key. Otherwise use a management token, or run as the agent's user: ${isthmus`snapshot save FILE`}`,
     }
   }
 }
@@ -43,7 +43,7 @@ export function* missingBackup({ backup, scene: { peerings, nowMs, tables }, isU
   if (!backup) return
   const { latestBackup, scheduleFailure } = backup
   const where = tables.gateways().value.length > 1 ? '. Run on the first host' : ''
-  const advice = isUp ? `Keep daily backups, on another disk if you can${where}: isthmus up --backup-dir DIR` : 'isthmus snapshot save FILE'
+  const advice = isUp ? `Keep daily backups, on another disk if you can${where}: isthmus up --backup-dir DIR` : isthmus`snapshot save FILE`
   if (scheduleFailure !== undefined)
     yield {
       kind: 'backup-missing',

@@ -1,6 +1,7 @@
 /** Reports a CA that needs its operator. A supplied CA is never replaced automatically, so it expires if these problems are ignored. */
 import { X509Certificate } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
 import { isIssuedBy } from '../../lib/tls/certificate-chain.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
@@ -11,10 +12,10 @@ import type { Found } from './problems.ts'
 
 const maxNamed = 5
 
-const adviceOf: Record<string, string> = {
-  consul: 'Give the next CA: isthmus connect ca set-config --config-file FILE',
+const adviceOf: Record<string, AdviceText> = {
+  consul: advised`Give the next CA: ${isthmus`connect ca set-config --config-file FILE`}`,
   files: 'Renew the files of connect.ca_config.',
-  vault: 'Check Vault, and the expiry of its CA; then run: isthmus connect ca rotate',
+  vault: advised`Check Vault, and the expiry of its CA; then run: ${isthmus`connect ca rotate`}`,
 }
 
 const wideAnchors = {
@@ -32,7 +33,7 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     yield { kind: 'certificate-expired', severity: 'critical', text: `${subject} expired ${shortTime(-leftMs)} ago.`, advice }
   else if (ca.isSupplied && leftMs < ca.leafTtlMs) {
     const text = `${subject} expires in ${shortTime(leftMs)}, so new certificates are shorter than LeafCertTTL.`
-    yield { ...expiring, severity: 'critical', text, advice: `If it is meant to be this short, lower LeafCertTTL. ${advice}` }
+    yield { ...expiring, severity: 'critical', text, advice: advised`If it is meant to be this short, lower LeafCertTTL. ${advice}` }
   } else if (ca.isSupplied && nowMs > ca.lastThirdMs) yield { ...expiring, text: `${subject} expires in ${shortTime(leftMs)}.` }
   if (anchor && nowMs < anchor.notAfterMs && anchor.notAfterMs - nowMs < (anchor.notAfterMs - anchor.notBeforeMs) / 3) {
     const text = `The anchor of the CA expires in ${shortTime(anchor.notAfterMs - nowMs)}.`
@@ -53,15 +54,14 @@ export function* caProblems(ca: CaCondition, nowMs: number): Generator<Found> {
     yield {
       kind: 'certificate-source',
       text,
-      advice: 'Fix that; the leading server retries by itself. To retry now: isthmus connect ca rotate',
+      advice: advised`Fix that; the leading server retries by itself. To retry now: ${isthmus`connect ca rotate`}`,
     }
   }
   if (awaited.length > 0) {
     yield {
       kind: 'certificate-staged',
       text: `The new root of the CA waits for ${listed(awaited, maxNamed)}.`,
-      advice:
-        'Reconnect, upgrade or remove them; a guest needs its new instructions, and cannot confirm. To go on without them: isthmus connect ca set-config --force-without-cross-signing',
+      advice: advised`Reconnect, upgrade or remove them; a guest needs its new instructions, and cannot confirm. To go on without them: ${isthmus`connect ca set-config --force-without-cross-signing`}`,
     }
   }
 }

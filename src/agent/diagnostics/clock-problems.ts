@@ -1,4 +1,5 @@
 /** Names the nodes, proxies and peers whose clock differs from the leading server's. Each host verifies certificates by its own clock. */
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
 import type { PeerClock } from '../../mesh/peering/peering.ts'
@@ -80,14 +81,18 @@ export function expiredEarly(end: string): string {
 }
 
 export function* earlyTokenProblems({ acl, join }: EarlyTokens, by: Authorizer): Generator<Found> {
-  const found = (name: string, end: string, command: string): Found => ({
+  const found = (name: string, end: string, command: AdviceText): Found => ({
     kind: 'expired-early',
     severity: 'critical',
     text: `${name} ${expiredEarly(end)}`,
-    advice: `if the clock is right now: isthmus ${command}`,
+    advice: advised`if the clock is right now: ${command}`,
   })
   for (const { accessorId: id, description, expirationTime = '' } of by.allows('acl', 'read') ? acl : [])
-    yield found(`the token ${id}${description ? ` (${description})` : ''}`, expirationTime, `acl token reinstate --accessor-id ${id}`)
+    yield found(
+      `the token ${id}${description ? ` (${description})` : ''}`,
+      expirationTime,
+      isthmus`acl token reinstate --accessor-id ${id}`,
+    )
   for (const { id, expiresAt } of by.allows('operator', 'read') ? join : [])
-    yield found(`the join token ${id}`, new Date(expiresAt).toISOString(), `join-token reinstate ${id}`)
+    yield found(`the join token ${id}`, new Date(expiresAt).toISOString(), isthmus`join-token reinstate ${id}`)
 }

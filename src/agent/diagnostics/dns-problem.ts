@@ -1,10 +1,11 @@
 /** Reports an agent whose DNS server finds no name, because its token is missing, refused or may read no service. */
+import { advised, commandsIn, isthmus, plainText } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { AclSettings } from '../../mesh/acl/settings.ts'
 import type { AgentProblem } from '../../wire/status.ts'
 
-const setToken = 'isthmus acl token create --templated-policy builtin/dns | isthmus acl set-agent-token dns -'
+const setToken = advised`${isthmus`acl token create --templated-policy builtin/dns`} | ${isthmus`acl set-agent-token dns -`}`
 
 /** The permissions of the token that DNS uses, or the error of resolving it. */
 type Found = { authorizer: Authorizer } | MeshError
@@ -18,7 +19,8 @@ export function dnsProblem(
   const Text = faultOf(found, isAnonymous)
   if (Text === undefined) return undefined
   const persistence = enableTokenPersistence ? '' : 'set acl.enable_token_persistence so that a token outlives a restart, and '
-  return { Text, Advice: `If nothing uses its DNS, set ports.dns to -1. Otherwise ${persistence}run: ${setToken}` }
+  const advice = advised`If nothing uses its DNS, set ports.dns to -1. Otherwise ${persistence}run: ${setToken}`
+  return { Text, Advice: plainText(advice), Commands: commandsIn(advice) }
 }
 
 function faultOf(found: Found, isAnonymous: boolean): string | undefined {

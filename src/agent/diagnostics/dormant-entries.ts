@@ -2,7 +2,7 @@
  * Reports settings for transparent proxying that have no effect: config entries stored by an earlier release, which apply only after they
  * are written again, and `DialedDirectly` for an instance whose address is unverified.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../mesh/validation/config-entry-check.ts'
@@ -20,7 +20,7 @@ export function* dormantProblems(tables: Tables, by: Authorizer): Generator<Foun
       kind: 'entry-dormant',
       severity: 'warning',
       text: `The settings for transparent proxying in ${entry.kind}/${name} have no effect, because an earlier release stored them.`,
-      advice: `Review them, then apply them: isthmus config read --kind ${entry.kind} --name ${shellWord(name)} | isthmus config write -`,
+      advice: advised`Review them, then apply them: ${isthmus`config read --kind ${entry.kind} --name ${name}`} | ${isthmus`config write -`}`,
     }
   }
 }

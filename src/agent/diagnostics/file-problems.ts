@@ -1,5 +1,6 @@
 /** Reports the items that the last run of `isthmus apply` could not apply, and those that have since been closed or changed. */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
+import { shellWord, shellWords } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { quotaText } from '../../mesh/config/quotas.ts'
 import {
@@ -45,32 +46,35 @@ export function* fileProblems(entries: readonly AppliedEntry[], scene: TrafficSc
 /** Finds the recorded items that were revoked or have expired. */
 export function* endedItems(applied: Applied, open: OpenItems): Generator<Found> {
   const peers = new Set([...open.peers.map(each => each.name), '*'])
-  const ended = (what: string, file: string | undefined, peer: string, command: string, isDenied = false): Found => ({
+  const ended = (what: string, file: string | undefined, peer: string, command: AdviceText, isDenied = false): Found => ({
     kind: 'file-differs',
     peer: peer.replace('*', ''),
     text: `${file ?? applied.file} lists ${what}, which has ended and stays closed.`,
-    advice: `Remove it from the file${isDenied || (file ?? applied.file) !== applied.file ? '' : '; listing it again later restores it'}. To restore it now, ${peers.has(peer) ? '' : `connect ${peer} again, and `}run: ${command}`,
+    advice: advised`Remove it from the file${isDenied || (file ?? applied.file) !== applied.file ? '' : '; listing it again later restores it'}. To restore it now, ${peers.has(peer) ? '' : `connect ${peer} again, and `}run: ${command}`,
   })
   for (const [key, { file, flags, members = [] }] of Object.entries(applied.shares)) {
     const { app, caller, peer } = partsOfShareKey(key)
-    const [share, command] = [open.shares[key], `isthmus share ${app} --with ${shellWord(caller)}`]
+    const [share, pair] = [open.shares[key], [app, '--with', caller]]
     if (share?.isOpen) {
       for (const member of members.filter(
         each => !share.members.includes(each) && !mayReturn(memberHistory(open, key, each), memberCaller),
       ))
-        yield { ...ended(`the member ${member} of ${app} for ${peer}`, file, peer, `${command} --members ${member}`), service: app }
+        yield {
+          ...ended(`the member ${member} of ${app} for ${peer}`, file, peer, isthmus`share ${pair} --members ${member}`),
+          service: app,
+        }
       continue
     }
     if (isWithdrawnShare(open, key)) continue
     const address = Object.hasOwn(applied.addresses, app) ? applied.addresses[app] : undefined
     const hasMoved = address && !open.apps.some(each => each.name === app && each.url === address.url)
-    const restore = [command, '--replace', flags, hasMoved && address.flags].filter(Boolean).join(' ')
+    const restore = isthmus`share ${pair} --replace ${shellWords(flags)} ${hasMoved ? shellWords(address.flags) : []}`
     yield { ...ended(`${app} for ${caller}`, file, peer, restore, share?.isDenied), service: app }
   }
   for (const target of importTargets(applied).filter(each => hasImportEnded(applied, open, each))) {
     const { file, flags = applied.ports[target] } = applied.imports[target] ?? {}
     const what = `the ${target in applied.ports ? 'port for' : 'import of'} ${target}`
-    yield ended(what, file, peerOf(target), `isthmus import ${shellWord(target)} ${flags}`)
+    yield ended(what, file, peerOf(target), isthmus`import ${target} ${shellWords(flags ?? '')}`)
   }
 }
 

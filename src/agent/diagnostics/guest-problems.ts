@@ -3,7 +3,7 @@
  * stream and no agent, so nothing else would notice the failure.
  */
 import { X509Certificate } from 'node:crypto'
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { guestHostProblem } from '../../mesh/names/guest-names.ts'
@@ -45,8 +45,8 @@ export function* guestProblems(scene: TrafficScene, by: Authorizer, namesServer:
   for (const peer of new Set(exports.map(each => each.peer))) yield* ofUnusableCallers(guests.get(peer)!, nowMs)
 }
 
-function changeCommand({ name, meta }: GuestPeering, flags: string): string {
-  return meta?.[sourceMeta] ? `edit the Guest resource ${name}` : `isthmus guest update ${name} ${flags}`
+function changeCommand({ name, meta }: GuestPeering, ...flags: string[]): AdviceText {
+  return meta?.[sourceMeta] ? `edit the Guest resource ${name}` : isthmus`guest update ${name} ${flags}`
 }
 
 function expiry(subject: string, leftMs: number): Pick<Found, 'kind' | 'text'> {
@@ -62,20 +62,25 @@ function* ofCredentials(peering: GuestPeering, nowMs: number): Generator<Found> 
     ...guest.cas.map(pem => ({
       pem,
       what: 'A CA',
-      flag: '--ca @FILE',
+      flag: ['--ca', '@FILE'],
       users: guest.callers.filter(each => each.subjectAltNames.length > 0),
     })),
     ...guest.callers.flatMap(each =>
-      each.certificates.map(pem => ({ pem, what: `A certificate of ${each.name}`, flag: `--caller ${each.name}=@FILE`, users: [each] })),
+      each.certificates.map(pem => ({
+        pem,
+        what: `A certificate of ${each.name}`,
+        flag: ['--caller', `${each.name}=@FILE`],
+        users: [each],
+      })),
     ),
   ]
   for (const { pem, what, flag, users } of credentials.filter(each => leftMs(each.pem) < warnsMs)) {
     const { Fingerprint } = describeCertificate(pem)
     const lastMs = users.map(each => Math.max(...[...each.certificates, ...(each.subjectAltNames.length > 0 ? guest.cas : [])].map(leftMs)))
-    const remove = `--remove ${Fingerprint}`
+    const remove = ['--remove', Fingerprint]
     const advice = lastMs.every(each => each > Math.max(0, leftMs(pem)))
-      ? `Once the partner no longer uses it, remove it: ${changeCommand(peering, remove)}`
-      : `Ask the partner for a new one, and add it: ${changeCommand(peering, leftMs(pem) > 0 ? flag : `${flag} ${remove}`)}`
+      ? advised`Once the partner no longer uses it, remove it: ${changeCommand(peering, ...remove)}`
+      : advised`Ask the partner for a new one, and add it: ${changeCommand(peering, ...flag, ...(leftMs(pem) > 0 ? [] : remove))}`
     const severity = lastMs.some(each => each <= 0) ? 'critical' : 'warning'
     yield { ...expiry(`${what} of the guest ${peer} (SHA-256 ${Fingerprint.slice(0, 11)})`, leftMs(pem)), severity, peer, advice }
   }
@@ -98,7 +103,7 @@ function* ofRoots(tables: Tables, nowMs: number): Generator<Found> {
   yield {
     kind: 'certificate-expiring',
     text: `A former root of the CA stops working ${when}, and ${namedGuests(names)} may trust only that one.`,
-    advice: `Send each guest the new root, unless you have: isthmus guest instructions ${names[0]}`,
+    advice: advised`Send each guest the new root, unless you have: ${isthmus`guest instructions ${names[0]!}`}`,
   }
 }
 
@@ -133,17 +138,23 @@ function isReadable({ node, service }: Gateway, by: Authorizer): boolean {
 
 function* ofEntrance(tables: Tables, gateways: Gateway[], who: string, namesServer: (name: string) => boolean): Generator<Found> {
   const { domain, certificate } = tables.configEntry('mesh', 'mesh').value?.guests ?? {}
-  const unserved = (cause: string, advice: string) =>
+  const unserved = (cause: string, advice: AdviceText) =>
     ({ kind: 'guest-unserved', severity: 'critical', text: `Calls of ${who} fail: ${cause}.`, advice }) as const
-  const setDomain = 'isthmus guest configure --domain DOMAIN'
-  if (!domain) yield unserved('guests have no domain', `Set it: ${setDomain}`)
+  const setDomain = isthmus`guest configure --domain DOMAIN`
+  if (!domain) yield unserved('guests have no domain', advised`Set it: ${setDomain}`)
   else if (!certificate && namesServer(`*.${domain}`))
-    yield unserved(`the CA issues no certificate for *.${domain}, because it would match a server`, `Choose another domain: ${setDomain}`)
+    yield unserved(
+      `the CA issues no certificate for *.${domain}, because it would match a server`,
+      advised`Choose another domain: ${setDomain}`,
+    )
   if (tables.gateways().value.length === 0)
-    yield { ...unserved('no mesh gateway is registered', 'Start one: isthmus gateway --address HOST:PORT'), kind: 'gateway-down' }
+    yield {
+      ...unserved('no mesh gateway is registered', advised`Start one: ${isthmus`gateway --address HOST:PORT`}`),
+      kind: 'gateway-down',
+    }
   const severity = gateways.every(each => each.isEnvoy || each.isEarlier) ? 'critical' : 'warning'
   for (const [some, what, advice] of [
-    [gateways.filter(each => each.isEnvoy), 'is an Envoy', 'Replace it with: isthmus gateway --address HOST:PORT'],
+    [gateways.filter(each => each.isEnvoy), 'is an Envoy', advised`Replace it with: ${isthmus`gateway --address HOST:PORT`}`],
     [gateways.filter(each => each.isEarlier), 'or its client agent runs an earlier release', 'Upgrade and restart both.'],
   ] as const)
     if (some.length > 0) yield { ...unserved(`the mesh gateway on ${nodesOf(some)} ${what}, which serves no guests`, advice), severity }
@@ -152,7 +163,7 @@ function* ofEntrance(tables: Tables, gateways: Gateway[], who: string, namesServ
 /** Reports problems with the certificate file that gateways present to guests. Gateways with the same fault are listed in one problem. */
 function* ofPresented(gateways: Gateway[], who: string, nowMs: number): Generator<Found> {
   const files = gateways.flatMap(({ node, reports }) => reports.flatMap(({ certificate }) => (certificate ? { node, ...certificate } : [])))
-  const advice = 'Replace the files there, or name others: isthmus guest configure --cert-file PATH --key-file PATH'
+  const advice = advised`Replace the files there, or name others: ${isthmus`guest configure --cert-file PATH --key-file PATH`}`
   for (const file of new Map(files.map(each => [`${each.problem} ${each.notAfterMs}`, each])).values()) {
     const { problem, notAfterMs, isUsable } = file
     const nodes = nodesOf(files.filter(each => each.problem === problem && each.notAfterMs === notAfterMs))
@@ -193,7 +204,7 @@ export function certificateFileReports(
 }
 
 function* ofExport(service: string, peer: string, tables: Tables): Generator<Found> {
-  const unshare = `isthmus unshare ${shellWord(service)} --peer ${peer}`
+  const unshare = isthmus`unshare ${service} --peer ${peer}`
   const isExported = (name: string) => isExportedToPeer(tables.exportsFor(peer).value, name, peer)
   const hostProblem = guestNamesOf(service, peer, tables).some(isExported) ? undefined : guestHostProblem(service, peer)
   if (hostProblem === undefined && isHttpLike(tables.protocol(service).value)) return
@@ -202,15 +213,15 @@ function* ofExport(service: string, peer: string, tables: Tables): Generator<Fou
     severity: 'critical',
     peer,
     text: `The guest ${peer} cannot call ${service}: ${hostProblem ?? 'it is a tcp service'}.`,
-    advice: `${hostProblem ? 'Share it under another name, with a service-resolver' : 'If it speaks HTTP or gRPC, set its protocol'}. To end the share: ${unshare}`,
+    advice: advised`${hostProblem ? 'Share it under another name, with a service-resolver' : 'If it speaks HTTP or gRPC, set its protocol'}. To end the share: ${unshare}`,
   }
 }
 
 function* ofUnusableCallers(peering: GuestPeering, nowMs: number): Generator<Found> {
   const { name: peer, guest } = peering
-  const unserved = (text: string, advice: string): Found => ({ kind: 'guest-unserved', severity: 'critical', peer, text, advice })
+  const unserved = (text: string, advice: AdviceText): Found => ({ kind: 'guest-unserved', severity: 'critical', peer, text, advice })
   if (guest.callers.length === 0)
-    yield unserved(`The guest ${peer} has no callers.`, `Add one: ${changeCommand(peering, '--caller NAME=@FILE')}`)
+    yield unserved(`The guest ${peer} has no callers.`, advised`Add one: ${changeCommand(peering, '--caller', 'NAME=@FILE')}`)
   for (const { name, certificates, subjectAltNames } of guest.callers) {
     const all = [...certificates, ...(subjectAltNames.length > 0 ? guest.cas : [])].map(pem => describeCertificate(pem))
     const from = all.flatMap(each => (Date.parse(each.NotAfter) > nowMs ? each.NotBefore : [])).sort()[0]
@@ -233,7 +244,7 @@ function* ofUnknownCallers(tables: Tables, by: Authorizer, guests: ReadonlyMap<s
         kind: 'guest-unserved',
         peer,
         text: `${service} is shared with ${name}@${peer}, but the guest ${peer} has no caller ${name}.`,
-        advice: `Add it (${changeCommand(peering, `--caller ${shellWord(`${name}=@FILE`)}`)}), or end the share: isthmus unshare ${shellWord(service)} --with ${shellWord(`${name}@${peer}`)}`,
+        advice: advised`Add it (${changeCommand(peering, '--caller', `${name}=@FILE`)}), or end the share: ${isthmus`unshare ${service} --with ${name}@${peer}`}`,
       }
     }
 }
@@ -253,6 +264,6 @@ function* ofRefusals(gateways: Gateway[], guests: ReadonlyMap<string, GuestPeeri
       text: `Clients of ${guest ? `the guest ${guest}` : 'unknown guests'} were refused ${count === 1 ? 'once' : `${count} times`}, last ${shortTime(Math.max(1000, ageMs))} ago: ${cause}.`,
       advice: isRegistered
         ? 'They have the key of a registered caller: ask the partner to use a valid certificate.'
-        : `Anyone can cause this. If a partner complains, compare its URL and certificate with: isthmus guest ${guest ? `read ${guest}` : 'list'}`,
+        : advised`Anyone can cause this. If a partner complains, compare its URL and certificate with: ${isthmus`guest ${guest ? ['read', guest] : 'list'}`}`,
     }
 }

@@ -1,8 +1,8 @@
 /** Reports imports whose calls would fail, also while nobody calls: the peer's app is down, or its share has ended or is about to. */
 import { groupBy } from '../../lib/collections/group-by.ts'
 import { compareText } from '../../lib/collections/order.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { endAdvice, endText } from '../../mesh/sharing/terms.ts'
 import { type ImportRow, isShared } from '../../wire/imports.ts'
@@ -24,7 +24,7 @@ export function* importProblems({ tables, peerings, nowMs }: TrafficScene): Gene
         kind: 'import-unshared',
         peer,
         text: `${peer} has imports, but there is no such peering.`,
-        advice: `Establish it, or run: isthmus unimport --peer ${shellWord(peer)}`,
+        advice: advised`Establish it, or run: ${isthmus`unimport --peer ${peer}`}`,
       }
     // Shares that end together, such as the members of a clustered service, are one problem.
     for (const group of groupBy(rows, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).values())
@@ -39,7 +39,7 @@ function* ofTerms(group: readonly ImportRow[], nowMs: number): Generator<Found> 
     5,
   )
   const about = { peer, destination: `${Service}@${peer}` }
-  const remove = `, or remove the import: isthmus unimport ${shellWord(about.destination)} --for ${shellWord(Caller)}`
+  const remove = advised`, or remove the import: ${isthmus`unimport ${about.destination} --for ${Caller}`}`
   if (Share === 'active' && Date.parse(EndsAt) - nowMs < warnsMs)
     yield {
       ...about,
@@ -52,7 +52,7 @@ function* ofTerms(group: readonly ImportRow[], nowMs: number): Generator<Found> 
       ...about,
       kind: 'import-unshared',
       text: `${names}: imported, but not shared`,
-      advice: `ask the operator of ${peer} to share it${remove}`,
+      advice: advised`ask the operator of ${peer} to share it${remove}`,
     }
   // If no import lists the service by name, the user cannot clear the warning by removing one, so it stops after a while.
   if ((Share === 'expired' || Share === 'withdrawn') && (Consent === 'listed' || nowMs - Date.parse(EndsAt) < warnsMs))
@@ -60,7 +60,7 @@ function* ofTerms(group: readonly ImportRow[], nowMs: number): Generator<Found> 
       ...about,
       kind: 'import-unshared',
       text: `${names}: ${endText({ how: Share, at: EndsAt }, peer)}`,
-      advice: endAdvice({ how: Share }, peer) + (Consent === 'listed' ? remove : ''),
+      advice: advised`${endAdvice({ how: Share }, peer)}${Consent === 'listed' ? remove : ''}`,
     }
 }
 

@@ -2,7 +2,7 @@
  * Reports proxies on nodes that left the cluster, or were removed because they stopped responding. These proxies are no longer in the
  * catalog, but may keep serving with their last rules until their certificates expire.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import type { LostProxies } from '../agentless/lost-proxies.ts'
@@ -58,7 +58,7 @@ export function* leftSidecarProblems(left: readonly LeftNode[], by: Authorizer):
       service,
       cause: nodesOf(nodes),
       text: `${ran}. If it still runs, it gets no changes, and serves for up to ${time}.`,
-      advice: `${isLost ? 'Reconnect it. Or stop it' : 'Start the agent there. Or stop the sidecar'}, and then: isthmus force-leave --prune ${shellWord(node)}`,
+      advice: advised`${isLost ? 'Reconnect it. Or stop it' : 'Start the agent there. Or stop the sidecar'}, and then: ${isthmus`force-leave --prune ${node}`}`,
     }
   }
 }

@@ -2,7 +2,7 @@
  * Reports mismatches between a service's instances and its shared members, the instances that peers may call by their own names. No
  * controller keeps the two in sync.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { advised, commandLine, isthmus } from '../../lib/text/advice.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { memberNamesOf, membersOf } from '../../mesh/sharing/share-members.ts'
 import { consumersIn, isExportedToPeer } from '../../mesh/routing/exported.ts'
@@ -39,10 +39,12 @@ function* ofService(tables: Tables, by: Authorizer, service: string, members: st
   const incomplete = peers.filter(peer => lacking(peer).length > 0)
   if (incomplete.length > 0) {
     const names = [...new Set(incomplete.flatMap(lacking))].sort()
-    const [command, flag] = [shareAgain(service, tables, by, incomplete), `--members ${shellWord(names.join())}`]
+    const [again, flag] = [shareAgain(service, tables, by, incomplete), ['--members', names.join()]]
     yield {
       text: `The instance ${names.join(', ')} of ${service} is not a shared member, so ${incomplete.join(', ')} cannot call it by that name.`,
-      advice: command ? `Share it: ${command} ${flag}` : `Share it with ${flag}, and repeat the terms of the caller that you name.`,
+      advice: again
+        ? advised`Share it: ${isthmus`share ${again} ${flag}`}`
+        : `Share it with ${commandLine(flag)}, and repeat the terms of the caller that you name.`,
     }
   }
   for (const member of new Set(peers.flatMap(sharedWith))) {

@@ -1,6 +1,6 @@
 /** Reports exports and intentions for a peer, guest or partition that does not exist. Whoever gets that name next inherits the access. */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
@@ -36,7 +36,7 @@ export function* orphanedAccess(tables: Tables, by: Authorizer): Generator<Found
       kind: 'access-orphaned',
       peer,
       text: `There is no ${name}, but whoever gets that name is given access by ${listed([...new Set(grants.map(each => each.entry))])}.`,
-      advice: `Unless you are about to create it, remove that access${peer ? `: isthmus unshare --peer ${shellWord(peer)}` : ' from these entries.'}`,
+      advice: advised`Unless you are about to create it, remove that access${peer ? advised`: ${isthmus`unshare --peer ${peer}`}` : ' from these entries.'}`,
     }
   }
 }

@@ -1,5 +1,6 @@
 /** Reports why a peering does not work, as far as this side can know it. A partner that has not accepted its invitation is no outage. */
 import { X509Certificate } from 'node:crypto'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { sentence } from '../../lib/text/sentence.ts'
 import { unexpectedName } from '../../mesh/peering/partner-meta.ts'
 import { type PeeringHealth, refusedKeysText } from '../../mesh/peering/peering-health.ts'
@@ -19,18 +20,25 @@ export function* peerProblems(peers: readonly PeerCondition[], facts: Facts): Ge
     for (const each of [ofCopy(link), ofName(link), ofStream(link) ?? ofTrust(link), ofGateways(condition)])
       if (each) yield { ...each, peer }
     for (const text of health.lostUpdates)
-      yield { kind: 'update-lost', peer, text: `Peer ${peer}: ${text}.`, advice: `See the details: isthmus peering read --name ${peer}` }
+      yield {
+        kind: 'update-lost',
+        peer,
+        text: `Peer ${peer}: ${text}.`,
+        advice: advised`See the details: ${isthmus`peering read --name ${peer}`}`,
+      }
   }
 }
 
 type Link = Facts & { condition: PeerCondition; stored: StoredPeering; health: PeeringHealth }
 
-function renewal({ stored: { name, peerId }, isUp }: Link): string {
+function renewal({ stored: { name, peerId }, isUp }: Link): AdviceText {
   if (!peerId)
-    return isUp ? `invite it again: isthmus invite ${name} --renew` : `give it a new token: isthmus peering generate-token --name ${name}`
+    return isUp
+      ? advised`invite it again: ${isthmus`invite ${name} --renew`}`
+      : advised`give it a new token: ${isthmus`peering generate-token --name ${name}`}`
   return isUp
-    ? `ask its operator for a new invitation, and run: isthmus accept FILE --name ${name} --renew`
-    : `ask its operator for a new token, and run: isthmus peering establish --name ${name} --peering-token TOKEN`
+    ? advised`ask its operator for a new invitation, and run: ${isthmus`accept FILE --name ${name} --renew`}`
+    : advised`ask its operator for a new token, and run: ${isthmus`peering establish --name ${name} --peering-token TOKEN`}`
 }
 
 function ofCopy({ stored: { name }, health: { copy, isCopyActive } }: Link): Found | undefined {
@@ -41,7 +49,7 @@ function ofCopy({ stored: { name }, health: { copy, isCopyActive } }: Link): Fou
     text: isCopyActive
       ? `Two servers connect with the keys of ${name}, as when a machine was cloned; the copy can make and receive calls.`
       : `A copy of ${name} connected at ${new Date(copy!.atMs).toISOString()}, and may still have valid keys.`,
-    advice: `Ask its operator. If the copy is theirs and has been stopped: isthmus peering forget-copy --name ${name}; otherwise refuse the former keys: isthmus invite ${name} --new-keys`,
+    advice: advised`Ask its operator. If the copy is theirs and has been stopped: ${isthmus`peering forget-copy --name ${name}`}; otherwise refuse the former keys: ${isthmus`invite ${name} --new-keys`}`,
   }
 }
 
@@ -55,7 +63,7 @@ function ofName({ stored, scene }: Link): Found | undefined {
     kind: 'peer-misnamed',
     severity: isOther ? 'critical' : 'warning',
     text: `The cluster that has accepted the invitation of ${name} calls itself ${stated}${isOther ? ', which is another partner' : ''}. It has the access of ${name}, and its services pass for those of ${name}.`,
-    advice: `If it is the right one: isthmus peering update --name ${name} --calls-itself=${stated}; otherwise invite both again after: isthmus peering offboard --name ${name}`,
+    advice: advised`If it is the right one: ${isthmus`peering update --name ${name} --calls-itself=${stated}`}; otherwise invite both again after: ${isthmus`peering offboard --name ${name}`}`,
   }
 }
 
@@ -68,22 +76,22 @@ function ofStream(link: Link): Found | undefined {
       kind: 'peer-ended',
       severity: state !== 'TERMINATED' || isInUse(peer, scene.tables) ? 'critical' : 'warning',
       text: `The peering with ${peer} has ended, so no call passes: that side deleted it, or one side's keys were replaced or refused.`,
-      advice: `If the partnership is over: isthmus peering offboard --name ${peer}; otherwise ${renewal(link)}`,
+      advice: advised`If the partnership is over: ${isthmus`peering offboard --name ${peer}`}; otherwise ${renewal(link)}`,
     }
   if (isAway(condition, scene.tables.trustBundle(peer).value)) return { kind: 'peer-silent', severity: 'critical', ...whyAway(link) }
   if (state !== 'ACTIVE' && stored.peerId)
-    return { kind: 'peer-pending', text: `The peering with ${peer} is not established.`, advice: `If that lasts, ${renewal(link)}` }
+    return { kind: 'peer-pending', text: `The peering with ${peer} is not established.`, advice: advised`If that lasts, ${renewal(link)}` }
   if ((health.invitationExpiryMs ?? Infinity) <= scene.nowMs)
     return {
       kind: 'peer-pending',
       text: `The invitation of ${peer} has expired unused.`,
-      advice: `Send a new one: isthmus invite ${peer}; or withdraw it: isthmus peering offboard --name ${peer}`,
+      advice: advised`Send a new one: ${isthmus`invite ${peer}`}; or withdraw it: ${isthmus`peering offboard --name ${peer}`}`,
     }
   if (state !== 'ACTIVE' && health.hasRefusedKeys)
     return {
       kind: 'peer-pending',
       text: `The former keys of ${peer} are refused, and it has not accepted the new invitation yet.`,
-      advice: 'Its operator runs "isthmus replace-keys", and then "isthmus accept FILE --renew".',
+      advice: advised`Its operator runs "isthmus replace-keys", and then "${isthmus`accept FILE --renew`}".`,
     }
   if (state !== 'ACTIVE') return undefined
   const silent = { kind: 'peer-silent', advice: askOperator(link) } as const
@@ -102,24 +110,24 @@ function isInUse(peer: string, tables: Tables): boolean {
 /** On a single host, the stream and the calls fail together. */
 const effect = ({ isUp }: Link) => (isUp ? '' : '; calls use its last known instances')
 
-function askOperator({ stored: { name, peerId }, isUp }: Link): string {
-  if (!isUp) return `See why: isthmus peering read --name ${name}`
+function askOperator({ stored: { name, peerId }, isUp }: Link): AdviceText {
+  if (!isUp) return advised`See why: ${isthmus`peering read --name ${name}`}`
   const ask = 'Ask its operator whether the host runs; "isthmus status" there names the cause.'
   if (peerId) return ask
-  return `${ask} If all partners are affected, check this host's public port. If it dials a former address: isthmus invite ${name} --renew`
+  return advised`${ask} If all partners are affected, check this host's public port. If it dials a former address: ${isthmus`invite ${name} --renew`}`
 }
 
 function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
   const { name, peerId } = link.stored
   const { needsToken, refusal, fault, error } = link.health
-  const away = (cause: string, advice: string) => ({ text: `Peer ${name} is not connected${effect(link)}. ${cause}`.trim(), advice })
+  const away = (cause: string, advice: AdviceText) => ({ text: `Peer ${name} is not connected${effect(link)}. ${cause}`.trim(), advice })
   if (needsToken)
     return away(
       'The secret of this peering was given up or lost here. If this host was copied, the copy may have access until an invitation with --new-keys.',
-      `To reconnect, ${renewal(link)}`,
+      advised`To reconnect, ${renewal(link)}`,
     )
   if (refusal === 'secret')
-    return away('It refuses the secret of this server, as after a restore of an older backup.', `To reconnect, ${renewal(link)}`)
+    return away('It refuses the secret of this server, as after a restore of an older backup.', advised`To reconnect, ${renewal(link)}`)
   const ifStolen = 'If the other one is not yours, tell the partner, and run: isthmus replace-keys'
   if (refusal === 'duplicate')
     return away(
@@ -137,11 +145,11 @@ function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
 
 function ofTrust({ condition: { peer, state }, health: { refusedBundle, refusedOwnBundle }, scene }: Link): Found | undefined {
   if (state !== 'ACTIVE') return undefined
-  const refused = (text: string, advice: string): Found => ({ kind: 'trust-refused', severity: 'critical', text, advice })
+  const refused = (text: string, advice: AdviceText): Found => ({ kind: 'trust-refused', severity: 'critical', text, advice })
   if (refusedBundle === refusedKeysText)
     return refused(
       `${peer} has connected with its former keys, which are refused because a copy may have them.`,
-      `Ask its operator to run "isthmus replace-keys", and send a new invitation: isthmus invite ${peer} --renew`,
+      advised`Ask its operator to run "isthmus replace-keys", and send a new invitation: ${isthmus`invite ${peer} --renew`}`,
     )
   if (refusedOwnBundle?.includes(refusedKeysText))
     return refused(

@@ -1,5 +1,6 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../lib/collections/order.ts'
+import { type AdviceText, advised, commandsIn, isthmus, plainText } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { importCommand } from '../../mesh/authorization/imports.ts'
 import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
@@ -40,7 +41,7 @@ export interface ClusterFacts {
 
 const startAgain = 'The log of this host has the cause. To start what has stopped: isthmus up'
 
-export type Found = Partial<Problem> & Pick<Problem, 'text' | 'advice'> & { kind: ProblemKind }
+export type Found = Partial<Omit<Problem, 'advice' | 'commands'>> & { kind: ProblemKind; text: string; advice: AdviceText }
 
 const maxNamed = 3
 
@@ -69,6 +70,7 @@ export function inOrder(found: readonly (Found | Problem)[]): Problem[] {
   const rank = ({ kind }: Problem) => problemKinds.indexOf(kind as ProblemKind)
   return found
     .map(each => ({ severity: 'warning' as const, service: '', peer: '', source: '', destination: '', ...each }))
+    .map(({ advice, ...each }) => ({ ...each, advice: plainText(advice), ...(commandsIn(advice) && { commands: commandsIn(advice) }) }))
     .sort((a, b) => compareText(a.severity, b.severity) || rank(a) - rank(b) || compareText(a.service, b.service))
 }
 
@@ -79,7 +81,7 @@ export function expiresSoon({ certificateSeconds }: ProxyCondition): boolean {
 function* ofCluster({ lacksGateway, isUp }: ClusterFacts): Generator<Found> {
   if (lacksGateway) {
     const text = 'No mesh gateway is registered, so peers cannot call the exported services.'
-    const advice = isUp ? startAgain : 'Start one: isthmus gateway --address HOST:PORT; if one runs, see isthmus acl report.'
+    const advice = isUp ? startAgain : advised`Start one: ${isthmus`gateway --address HOST:PORT`}; if one runs, see ${isthmus`acl report`}.`
     yield { kind: 'gateway-down', severity: 'critical', text, advice }
   }
 }
@@ -107,8 +109,8 @@ function* ofProxies(
     const text = `${cause} If the ${proxy} still runs there, it gets no changes.`
     const { node } = lost[0]!
     const advice = isNodeOfUp?.(node)
-      ? `Run "isthmus up" there. If that host is lost, end its access: isthmus evict ${shellWord(node)}`
-      : `Start the agent, or remove a host that is gone: isthmus force-leave --prune ${shellWord(node)}`
+      ? advised`Run "isthmus up" there. If that host is lost, end its access: ${isthmus`evict ${node}`}`
+      : advised`Start the agent, or remove a host that is gone: ${isthmus`force-leave --prune ${node}`}`
     yield { ...asLost, text, cause, advice }
   }
   const ended = silent.filter(({ isOwnNode }) => isOwnNode)
@@ -273,7 +275,7 @@ function* ofUpstreams(
     if (known.reason === 'peer-unavailable' && closed.some(other => shown(other) === destination)) continue
     // The caller's own proxy answers these calls with 403, so the peer must not be blamed for them.
     if (known.rate > 0 && ['not-imported', 'share-ended', 'foreign-page'].includes(known.reason)) {
-      const allowing = known.reason === 'not-imported' && { advice: `To allow them: ${importCommand(source, known.target ?? each)}` }
+      const allowing = known.reason === 'not-imported' && { advice: advised`To allow them: ${importCommand(source, known.target ?? each)}` }
       const cause = withCause(`Calls ${between} are refused${at(known.target)}`, failureReasons.get(known.reason)!.call!)
       if (!closed.some(other => shown(other) === destination))
         yield { ...calls, kind: 'upstream-refusing', ...(known.reason === 'foreign-page' ? cause : { text: cause.text }), ...allowing }
@@ -351,7 +353,7 @@ function isByProxy({ errors }: Rates, { rate }: Failures): boolean {
 }
 
 /** Completes the sentence `text` with the cause, and adds the cause's advice if it has any. */
-function withCause(text: string, { cause, ...advice }: Explained): { text: string; advice?: string } {
+function withCause(text: string, { cause, ...advice }: Explained): { text: string; advice?: AdviceText } {
   return { text: `${text}: ${cause}.`, ...advice }
 }
 
@@ -366,7 +368,7 @@ const slowness = ({ p90Ms }: Rates) =>
   `more than one request in ten takes over ${problemLimits.slowMs}ms (estimated p90: ${shortTime(p90Ms!)})`
 const percent = (share: number) => `${Math.round(100 * share)}%`
 const severityOf = (share: number) => (share >= 0.5 ? 'critical' : 'warning')
-const seeWhy = (source: string, destination: string) => `See why: isthmus why ${shellWord(source)} ${shellWord(destination)}`
+const seeWhy = (source: string, destination: string) => advised`See why: ${isthmus`why ${source} ${destination}`}`
 
 export function nodesOf(proxies: readonly { node: string }[]): string {
   const nodes = [...new Set(proxies.map(({ node }) => node))]

@@ -1,5 +1,6 @@
 /** Reports faults that fail calls although every health check passes, and that show in no error rate. */
 import { groupBy } from '../../lib/collections/group-by.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
@@ -123,12 +124,12 @@ function* ofHost({ traffic: { service }, refusedHost, reports }: ServiceRows, { 
     }
   if (refusedHost === undefined) return
   const share = shareAgain(service, tables, by)
-  const how = share ? `${share} --host-header localhost` : `set ${hostHeaderMeta} in the Meta of its service-defaults.`
+  const how = share ? isthmus`share ${share} --host-header localhost` : `set ${hostHeaderMeta} in the Meta of its service-defaults.`
   yield {
     kind: 'host-rejected',
     service,
     destination: service,
     text: `${service} has answered all requests for the Host ${JSON.stringify(refusedHost.host)} with ${refusedHost.status}, as an app does that accepts only its own name.`,
-    advice: `Allow that name in the app, or let its sidecar send another: ${how}`,
+    advice: advised`Allow that name in the app, or let its sidecar send another: ${how}`,
   }
 }

@@ -2,7 +2,7 @@
  * Reports problems of the servers and their store. A token sees only the servers whose nodes it may read, and needs `operator:read` for
  * details.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { StoreMember } from '../servers/servers.ts'
 import type { Found } from './problems.ts'
@@ -31,7 +31,7 @@ export const replacedProblem: Found = {
   advice: `${replacedAdvice}.`,
 }
 
-const seeState = 'See isthmus operator autopilot state.'
+const seeState = advised`See ${isthmus`operator autopilot state`}.`
 
 /**
  * Returns the server problems for partitions other than `default`. They state only the effect on that partition, without server names or
@@ -57,7 +57,7 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
   for (const { node, message } of writeFailures) if (sees(node)) yield storeFailing(`Writes fail at server ${node}`, message)
   for (const node of silent.filter(sees)) {
     const text = `Server ${node} does not report the traffic of its proxies, so the rates may be too low.`
-    yield { kind: 'server-silent', text, advice: 'Check its state and version: isthmus members' }
+    yield { kind: 'server-silent', text, advice: advised`Check its state and version: ${isthmus`members`}` }
   }
   if (health === undefined) return
   if (typeof health === 'string') {
@@ -79,7 +79,7 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
       yield {
         kind: 'server-down',
         text: `Server ${node} is down${margin}.`,
-        advice: `Start it, or remove it: isthmus force-leave ${shellWord(node)}`,
+        advice: advised`Start it, or remove it: ${isthmus`force-leave ${node}`}`,
       }
   }
   if (sees(ownNode) && storeMembers.some(each => each.needsCompaction)) {
@@ -102,6 +102,10 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
         advice: 'Renew the certificates of etcd and its clients; do not restart any server until then.',
       }
     } else
-      yield { kind: 'store-member-down', text: `In etcd, ${member} does not answer${margin}.`, advice: `Start or replace it. ${seeState}` }
+      yield {
+        kind: 'store-member-down',
+        text: `In etcd, ${member} does not answer${margin}.`,
+        advice: advised`Start or replace it. ${seeState}`,
+      }
   }
 }

@@ -1,7 +1,7 @@
 /** Reports shares whose calls would fail, also while nobody calls, and those that expire or allow more than they state. */
 import { groupBy } from '../../lib/collections/group-by.ts'
+import { advised, isthmus, withCommands } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { WhyReport } from '../../mesh/explain/why-report.ts'
 import { guestHostProblem } from '../../mesh/names/guest-names.ts'
@@ -53,34 +53,40 @@ export function* shareProblems(facts: Facts, known: readonly Problem[], by: Auth
 const nameOfRow = ({ Service, Caller, Peer }: ShareRow) => `${Service} for ${Caller && `${Caller}@`}${Peer}`
 
 function* ofNotes({ Service, Notes = [], IsUnenforced }: ShareRow): Generator<Finding> {
-  const advice = `see: isthmus share ${shellWord(Service)}`
+  const advice = advised`see: ${isthmus`share ${Service}`}`
   for (const [at, text] of Notes.entries())
     yield { kind: 'share-mismatch', severity: at === 0 && IsUnenforced ? 'critical' : 'warning', text, advice }
 }
 
 function* ofTerms(row: ShareRow, view: SharingView, nowMs: number): Generator<Finding> {
-  const { Service, Caller, Peer, State, Access, ExpiresAt, Renewal } = row
+  const { Service, Caller, Peer, State, Access, ExpiresAt } = row
+  const renewal = row.Renewal && withCommands(row.Renewal, row.Commands)
   const name = nameOfRow(row)
-  const pair = `${shellWord(Service)} --with ${shellWord(`${Caller || 'SERVICE'}@${Peer}`)}`
-  const [share, unshare] = [`isthmus share ${pair}`, `isthmus unshare ${pair}`]
+  const pair = [Service, '--with', `${Caller || 'SERVICE'}@${Peer}`]
+  const [share, unshare] = [isthmus`share ${pair}`, isthmus`unshare ${pair}`]
   if (row.ExpiredEarly)
-    yield { kind: 'share-ended', severity: 'critical', text: `${name} ${expiredEarly(ExpiresAt)}`, advice: Renewal ?? share }
+    yield { kind: 'share-ended', severity: 'critical', text: `${name} ${expiredEarly(ExpiresAt)}`, advice: renewal ?? share }
   else if (State === 'audited')
-    yield { kind: 'share-mismatch', text: `${name} is open, because its denial is only audited`, advice: `to end it: ${unshare}` }
+    yield { kind: 'share-mismatch', text: `${name} is open, because its denial is only audited`, advice: advised`to end it: ${unshare}` }
   else if (row.IsBlocked)
     yield {
       kind: 'share-down',
       severity: 'critical',
       text: `${name} is shared, but every call is routed to a service that refuses it`,
-      advice: `see: isthmus share ${shellWord(Service)}`,
+      advice: advised`see: ${isthmus`share ${Service}`}`,
     }
-  else if (State === 'expired') yield { kind: 'share-ended', text: `${name} ${Access}`, advice: Renewal ?? `to remove it: ${unshare}` }
+  else if (State === 'expired')
+    yield { kind: 'share-ended', text: `${name} ${Access}`, advice: renewal ?? advised`to remove it: ${unshare}` }
   else if (Date.parse(ExpiresAt) - nowMs < warnsMs)
-    yield { kind: 'share-expiring', text: `${name} expires at ${ExpiresAt}`, advice: Renewal ?? `to extend it: ${share} --for 30d` }
+    yield {
+      kind: 'share-expiring',
+      text: `${name} expires at ${ExpiresAt}`,
+      advice: renewal ?? advised`to extend it: ${isthmus`share ${pair} --for 30d`}`,
+    }
   else if (Service === '*') return
   // The intention may be needed because an exported service routes to this one, so that is only a warning.
   else if (!row.Exported)
-    yield { kind: 'share-mismatch', text: `${name}: ${Service} is not exported to ${Peer}`, advice: `to export it: ${share}` }
+    yield { kind: 'share-mismatch', text: `${name}: ${Service} is not exported to ${Peer}`, advice: advised`to export it: ${share}` }
   else if (Caller === '' && view.mayRead(Service) && !view.access.ofOrigin({ peer: Peer }, Service).some(each => each.isOpen))
     yield { kind: 'share-mismatch', text: `${name} is exported without an intention of its own`, advice: share }
 }
@@ -113,16 +119,17 @@ function* ofService(rows: readonly ShareRow[], { scene: { tables }, explain }: F
     return yield {
       ...about,
       text: `${names}: no such service has a sidecar, so calls fail`,
-      advice: `start it, or run: isthmus unshare ${shellWord(service)}`,
+      advice: advised`start it, or run: ${isthmus`unshare ${service}`}`,
     }
   const readsAll = (['service', 'intention', 'node'] as const).every(each => by.allowsAll(each, 'read'))
   if (!readsAll || servingInstances(tables.gateways().value).healthy === 0) return
   const source = { service: Caller.replace('*', '') || someCaller, peer: Peer }
   const report = explain(source, service)
-  if (isOfService(report)) return yield { ...about, text: `${names}: ${report.text}`, advice: report.next ?? '' }
+  if (isOfService(report))
+    return yield { ...about, text: `${names}: ${report.text}`, advice: withCommands(report.next ?? '', report.commands) }
   for (const [member, peer] of new Map(rows.flatMap(({ Members = [], Peer: each }) => Members.map(name => [name, each] as const)))) {
     const found = explain({ ...source, peer }, member)
-    const advice = `start it as a pod of that name or with --member ${member}; if it is gone: isthmus unshare ${member}`
+    const advice = advised`start it as a pod of that name or with --member ${member}; if it is gone: ${isthmus`unshare ${member}`}`
     if (isOfService(found)) yield { ...about, severity: 'warning', text: `the member ${member} of ${service}: ${found.text}`, advice }
   }
 }

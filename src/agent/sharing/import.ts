@@ -1,5 +1,6 @@
 /** The operation `import`: lets local services call a peer's, gives them host names and origins, or ends exceptions. */
 import { MeshError } from '../../lib/errors.ts'
+import { plainText } from '../../lib/text/advice.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { listed } from '../../lib/text/listed.ts'
 import {
@@ -134,7 +135,7 @@ function refuseCuttingOff(peer: string, tables: Tables): void {
     row => row.Caller !== hostService && row.Consent !== 'refused' && !row.IsFromAllPeers && isShared(row),
   )
   if (losing.length === 0) return
-  const commands = losing.map(row => `  ${visible(importCommand(row.Caller, { service: row.Service, peer }))}\n`)
+  const commands = losing.map(row => `  ${visible(plainText(importCommand(row.Caller, { service: row.Service, peer })))}\n`)
   const forAll = losing.some(row => row.Consent === 'wildcard') ? "Or repeat your imports from '*' with --all-peers.\n" : ''
   throw refusal(
     `other services may call ${peer} now, and the first import would cut them off. To keep their calls, first run:\n${commands.join('')}${forAll}If only this port is to call ${peer}, add: --for ${hostService}`,
@@ -156,7 +157,7 @@ function demandExcepted(entries: Entries, target: ImportTarget): void {
   const { peer, services } = target
   const exceptions = exceptionsOf(entries, peer)
   const wider = exceptions.find(each => !endsException(target, each) && services.some(name => coversService(each.name, name)))
-  if (wider) throw refusal(`the exception is for ${wider.name}@${peer}. To end it: ${reopenCommand(wider)}`)
+  if (wider) throw refusal(`the exception is for ${wider.name}@${peer}. To end it: ${plainText(reopenCommand(wider))}`)
   if (!exceptions.some(each => endsException(target, each)) && coveringImports(importsByName(entries)('*'), services).length === 0)
     throw refusal(
       `${services.join(', ')} is not imported from all peers. To import it: isthmus import 'SERVICE@*' --for CALLER --all-peers`,
@@ -174,7 +175,7 @@ function wildcardNotes(entries: Entries, { targets, callers = [], isForAllPeers 
   const staying = importsByName(entries)('*')?.exceptions?.filter(({ name }) => services.some(each => servicesOverlap(each, name))) ?? []
   if (staying[0]) {
     const names = listed(staying.map(({ name, peer }) => `${name}@${peer}`))
-    notes.push(`these exceptions stay: ${names}; to end one: ${reopenCommand(staying[0])}`)
+    notes.push(`these exceptions stay: ${names}; to end one: ${plainText(reopenCommand(staying[0]))}`)
   }
   return notes
 }

@@ -2,6 +2,7 @@
  * Lists shares with their effective access. There is a row for each intention of a peer's caller, and for each caller that reaches an
  * exported name through the intentions of a route's target. For a call, the most specific row applies.
  */
+import { plainText } from '../../lib/text/advice.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { chainNames } from '../catalog/entries/chains.ts'
 import { Tables } from '../catalog/tables/tables.ts'
@@ -83,7 +84,7 @@ export function suspensionRows(suspension: Suspension): ShareRow[] {
     Limits: '',
     PeerLimits: '',
   } as const
-  const Suspension = { Text: suspensionText(suspension), Advice: resumeAdvice(suspension) }
+  const Suspension = { Text: suspensionText(suspension), Advice: plainText(resumeAdvice(suspension)) }
   return (suspension.services ?? ['*']).map(Service => Object.assign({ Service, Suspension }, row))
 }
 
@@ -133,10 +134,12 @@ function storedColumns(entry: ServiceIntentions, source: IntentionSource): Parti
   const { paths, methods } = requestTermsOf(source) ?? {}
   const item = { type: 'source', source } as const
   const isDenied = hasExpired(source) ? wasDenied(source) : !grantsAccess(source)
+  const renewal = expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()) : undefined
   return {
     ExpiresAt: expiryOf(source) ?? '',
     Limits: quotaText(source.limits),
-    Renewal: expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()).Advice : undefined,
+    Renewal: renewal?.Advice,
+    Commands: renewal?.Command && [renewal.Command],
     ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
     Resource: isOfCommand(entry, item) ? undefined : resourcesOfItem(entry, item).map(kubectlName)[0],
     Paths: paths,

@@ -2,6 +2,7 @@
  * Collects what this agent knows about one call for the `why` command (mesh/explain): the snapshots of the proxies on its path, compiled as
  * the proxies do, with the registrations, entries and peers they came from. Read-only.
  */
+import { withCommands } from '../../lib/text/advice.ts'
 import { encode } from '../../lib/shape.ts'
 import { membersOf } from '../../mesh/sharing/share-members.ts'
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
@@ -198,7 +199,9 @@ function expiredShare({ tables }: SnapshotContext, service: string, caller: Peer
   if (source) {
     const entry = intentions(source.destination)!
     const stored = sourcesFrom(entry, caller).find(each => each.name === source.name)!
-    return hasExpired(stored) ? { text: expiryText(entry, stored), next: renewalAdvice(entry, stored, Date.now()).Advice } : undefined
+    if (!hasExpired(stored)) return undefined
+    const { Advice, Command } = renewalAdvice(entry, stored, Date.now())
+    return { text: expiryText(entry, stored), next: withCommands(Advice, Command && [Command]) }
   }
   const suspension = tables.suspensions().value.find(each => each.peer === caller.peer)
   return isSuspended(suspension, service) ? { text: suspensionText(suspension), next: resumeAdvice(suspension) } : undefined

@@ -2,7 +2,7 @@
  * Finds the upstreams that a sidecar cannot call: their peer has sent no address, no import allows them, or their share has ended. If the
  * peer does not export the service, the sidecar opens no port, so no proxy counts the app's failed calls.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import type { Explained } from '../../mesh/records/failure-reasons.ts'
 import { importCommand, mayImport } from '../../mesh/authorization/imports.ts'
 import { hasEnded, type Peering } from '../../mesh/peering/peering.ts'
@@ -51,18 +51,18 @@ function missingImport(caller: string, service: string, peer: string, tables: Ta
   if (mayImport(storedImportsOf(peer, tables), caller, service, peer)) return undefined
   return {
     cause: 'no import allows it',
-    advice: `${removal(caller, service, peer)}, or allow it: ${importCommand(caller, { service, peer })}`,
+    advice: advised`${removal(caller, service, peer)}, or allow it: ${importCommand(caller, { service, peer })}`,
   }
 }
 
 function endedShare(caller: string, service: string, peer: string, tables: Tables): ClosedUpstream['refusal'] {
   const peering = tables.peering(peer).value
   const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, caller) : undefined
-  return ended && { cause: endText(ended, peer), advice: `${removal(caller, service, peer)}, or ${endAdvice(ended, peer)}.` }
+  return ended && { cause: endText(ended, peer), advice: advised`${removal(caller, service, peer)}, or ${endAdvice(ended, peer)}.` }
 }
 
-function removal(caller: string, service: string, peer: string): string {
-  return caller === hostService ? `Close the port (isthmus unimport ${shellWord(`${service}@${peer}`)})` : 'Remove the upstream'
+function removal(caller: string, service: string, peer: string): AdviceText {
+  return caller === hostService ? advised`Close the port (${isthmus`unimport ${service}@${peer}`})` : 'Remove the upstream'
 }
 
 function reasonOf(service: string, peering: Peering | undefined, tables: Tables): ClosedUpstream['reason'] {

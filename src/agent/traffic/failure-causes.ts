@@ -1,5 +1,5 @@
 /** Says in plain words why an upstream cannot be called, where the catalog knows more than the proxy. */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import type { Explained, FailureReason } from '../../mesh/records/failure-reasons.ts'
 import type { Target } from '../../wire/traffic-report.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
@@ -27,7 +27,7 @@ export function explainUnreached(reason: string, target: Target, tables: Tables,
   const lacksOwn = reason === 'no-gateway' && tables.gateways().value.length === 0
   if (throughGateways && (!hasGateway || lacksOwn)) {
     const lacking = hasGateway ? tables.partitionName : partition
-    const advice = `Its operator starts one with: isthmus gateway --partition ${shellWord(lacking)} --address HOST:PORT`
+    const advice = advised`Its operator starts one with: ${isthmus`gateway --partition ${lacking} --address HOST:PORT`}`
     return { cause: `partition ${lacking} has no healthy mesh gateway`, advice }
   }
   const { healthy, lost } = servingInstances(foreign.connectInstances(service).value)
@@ -42,7 +42,7 @@ export function explainClosed({ service, peer, reason, refusal }: ClosedUpstream
     case 'unknown-peer':
       return { cause: `there is no peering ${peer}`, advice: 'Establish it, or remove the upstream.' }
     case 'peering-down':
-      return { cause: `the peering ${peer} is not active`, advice: `See why: isthmus peering read --name ${shellWord(peer)}` }
+      return { cause: `the peering ${peer} is not active`, advice: advised`See why: ${isthmus`peering read --name ${peer}`}` }
     case 'not-exported':
       return {
         cause: `${peer} does not export ${service} to this cluster`,

@@ -5,7 +5,7 @@
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing, responseOf } from '../../api-client/errors.ts'
 import { isLifetime, lifetimeAdvice } from '../../lib/duration.ts'
-import { commandLine } from '../../lib/text/advice.ts'
+import { commandLine, withCommands } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -85,7 +85,7 @@ export function registerShare(program: Command, context: CliContext): void {
       const { message = '', command } = responseOf(error) ?? {}
       // Without --app, the advised command would renew the share at the app's former address.
       if (app && command) throw new UserError(withRepetition(message, command))
-      if (!app && error instanceof UserError) error.message = withFlags(error.message, call.sameAgent, command)
+      if (!app && error instanceof UserError) error.message = withFlags(withCommands(error.message, command && [command]), call.sameAgent)
       throw error
     })
     const known = new KnownNames(call.client)

@@ -3,6 +3,7 @@
  * observation stays stored after its cause has been fixed. So each one is compared with the current state of the cluster, and yields no
  * finding if the cause is gone.
  */
+import { type AdviceText, advised } from '../../lib/text/advice.ts'
 import type { Observation, ObservationOf, ObservedService } from '../../agent/observed/observations.ts'
 import { targetAt } from '../../mesh/catalog/kubernetes.ts'
 import type { Service } from '../api/objects.ts'
@@ -18,7 +19,7 @@ import { targetsOf } from './pod-facts.ts'
 
 export interface Finding {
   text: string
-  advice: string
+  advice: AdviceText
 }
 
 type Plaintext = ObservationOf<'plaintext'>
@@ -84,7 +85,7 @@ export class Findings {
     if (!isRefused || namespace === undefined || this.isObserving(namespace) || this.intentions.isMatched(caller, service)) return undefined
     return {
       text: `Calls from ${caller} to ${service} were denied: no intention allows them.`,
-      advice: `To allow them: ${this.intentions.allowCommand(caller, service, namespace)}`,
+      advice: advised`To allow them: ${this.intentions.allowCommand(caller, service, namespace)}`,
     }
   }
 

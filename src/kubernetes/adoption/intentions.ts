@@ -5,6 +5,7 @@
 import { missingSources, matchingSource } from '../../agent/observed/missing-sources.ts'
 import type { ObservedService } from '../../agent/observed/observations.ts'
 import { isObject } from '../../lib/shape.ts'
+import { type AdviceText, isthmus, plainText } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { IntentionSource } from '../../mesh/config/intention-entry.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -46,13 +47,13 @@ export class IntentionResources {
       return { Resources: [this.#resource(service, namespace, callers)], Notes: notes }
     const commands = callers.map(caller => ({
       Text: `${caller} has called ${service}, which does not run in a pod.`,
-      Next: this.allowCommand(caller, service, namespace),
+      Next: plainText(this.allowCommand(caller, service, namespace)),
     }))
     return { Resources: [], Notes: [...notes, ...commands] }
   }
 
   /** Returns a shell command that allows the caller. The command adds one source and leaves the existing ones in place. */
-  allowCommand(caller: string, service: string, namespace: string | undefined): string {
+  allowCommand(caller: string, service: string, namespace: string | undefined): AdviceText {
     const existing = this.#existing(service, namespace)
     if (existing) {
       const [path, value] = sourcesOf(existing).length > 0 ? ['/spec/sources/-', allow(caller)] : ['/spec/sources', [allow(caller)]]
@@ -61,7 +62,7 @@ export class IntentionResources {
     }
     if (namespace !== undefined) return `echo ${quoted(this.#resource(service, namespace, [caller]))} | kubectl create -f -`
     const { partitionName } = this.#scope.parts.tables
-    return `isthmus intention create ${partitionName === 'default' ? '' : `--partition ${partitionName} `}${shellWord(caller)} ${shellWord(service)}`
+    return isthmus`intention create ${partitionName === 'default' ? [] : ['--partition', partitionName]} ${caller} ${service}`
   }
 
   #existing(service: string, namespace: string | undefined): CustomResource | undefined {

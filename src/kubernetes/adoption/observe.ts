@@ -3,6 +3,7 @@
  * only the leader, because a sidecar may report to any server.
  */
 import { LRUCache } from 'lru-cache'
+import { plainText } from '../../lib/text/advice.ts'
 import { observationKey, type Observation, type ObservedService } from '../../agent/observed/observations.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { podMeta } from '../../mesh/catalog/kubernetes.ts'
@@ -82,7 +83,7 @@ function announcer(scope: Scope): (pod: MeshPod, observed: ObservedService) => P
       const finding = (findings ??= new Findings(scope)).of(observed, seen)
       if (!finding) continue
       known.add(key)
-      await postEvent(cluster, pod, { reason, message: `${finding.text} ${finding.advice}`, id: `${key} ${period}` }).catch(
+      await postEvent(cluster, pod, { reason, message: `${finding.text} ${plainText(finding.advice)}`, id: `${key} ${period}` }).catch(
         (error: unknown) => {
           known.delete(key)
           cluster.logger.warn({ pod: `${pod.namespace}/${pod.name}`, problem: messageOf(error) }, `cannot post the event ${reason}`)
@@ -109,7 +110,7 @@ function suggest(scope: Scope, all: readonly ObservedService[], options: { names
     const plaintext = observations.flatMap(seen => {
       const finding = seen.kind === 'plaintext' && findings.of(observed, seen)
       const age = shortTime(Math.max(60_000, parts.observations.nowMs() - seen.lastMs))
-      return finding ? [{ Text: `${finding.text} Last seen within ${age}.`, Next: finding.advice }] : []
+      return finding ? [{ Text: `${finding.text} Last seen within ${age}.`, Next: plainText(finding.advice) }] : []
     })
     return [{ ...findings.intentions.suggest(observed, namespace, options.withDenied), plaintext }]
   })

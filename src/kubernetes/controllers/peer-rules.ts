@@ -3,6 +3,7 @@
  * PeerPolicy the namespaces that may share with a peer or import from it. A suspension, which `isthmus unshare --peer` creates to revoke a
  * peer's access, overrides all resources.
  */
+import { plainText } from '../../lib/text/advice.ts'
 import { namesLeadingTo } from '../../agent/catalog/entries/chains.ts'
 import type { ChangeView } from '../../agent/catalog/entries/change-view.ts'
 import { claimsOf, isOfCommand, resourcesOfItem } from '../../mesh/sharing/claims.ts'
@@ -93,7 +94,7 @@ export class PeerRules {
 
   #suspension(service: string, peer: string): string | undefined {
     const suspension = this.#view.suspension(peer)
-    return isSuspended(suspension, service) ? `${suspensionText(suspension)}; ${resumeAdvice(suspension)}` : undefined
+    return isSuspended(suspension, service) ? `${suspensionText(suspension)}; ${plainText(resumeAdvice(suspension))}` : undefined
   }
 
   /**

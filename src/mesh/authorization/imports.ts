@@ -3,8 +3,7 @@
  * every local service may call. With one, only the listed pairs may. The functions for one peer need only its entry and that of `*`.
  */
 import { groupBy } from '../../lib/collections/group-by.ts'
-import { commandLine } from '../../lib/text/advice.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, commandLine, isthmus, withCommands } from '../../lib/text/advice.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService, ImportedServices, ImportException } from '../config/imported-services.ts'
 import { coversService, serviceOfHost, servicePlaceholder, type ImportedHost } from '../names/imported-hosts.ts'
@@ -115,8 +114,8 @@ function lookUp<T>(list: readonly T[], keyOf: (item: T) => string, key: string):
 }
 
 /** The command that ends an exception. */
-export function reopenCommand({ name, peer }: ImportException): string {
-  return `isthmus import ${shellWord(`${name}@${peer}`)} --all-peers`
+export function reopenCommand({ name, peer }: ImportException): AdviceText {
+  return isthmus`import ${name}@${peer} --all-peers`
 }
 
 /** The words of the command that allows a call. */
@@ -124,13 +123,14 @@ export function importWords(caller: string, { service, peer }: { service: string
   return ['isthmus', 'import', `${service}@${peer}`, '--for', caller]
 }
 
-export function importCommand(caller: string, target: { service: string; peer: string }): string {
-  return commandLine(importWords(caller, target))
+export function importCommand(caller: string, target: { service: string; peer: string }): AdviceText {
+  const words = importWords(caller, target)
+  return withCommands(commandLine(words), [words])
 }
 
 /** The body of the 403 response to a refused call, and the text of its log line. */
 export function importRefusal(caller: string, target: { service: string; peer: string }): string {
-  const command = importCommand(caller, target)
+  const command = commandLine(importWords(caller, target))
   return `this cluster does not import ${target.service}@${target.peer} for ${caller}; to allow the call, an operator runs: ${command}`
 }
 

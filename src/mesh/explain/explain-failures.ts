@@ -2,6 +2,7 @@
  * Explains why calls fail and what to do. It refines the default texts of failure-reasons.ts by the failure's detail and the service's
  * owner.
  */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { isTlsError } from '../../lib/dial/tls-fault.ts'
 import { otherListenerAdvice, otherListenerIn } from '../../lib/dial/other-listener.ts'
 import { checkNetwork, failureReasons, type Explained, type FailureReason } from '../records/failure-reasons.ts'
@@ -26,7 +27,10 @@ export function publicDetail({ reason, detail }: { reason: string; detail: strin
 const ownGatewayCauses: ReadonlyMap<string, Explained> = new Map<FailureReason, Explained>([
   [
     'no-gateway',
-    { cause: 'they need a local mesh gateway, and none is registered', advice: 'Start one: isthmus gateway --address HOST:PORT' },
+    {
+      cause: 'they need a local mesh gateway, and none is registered',
+      advice: advised`Start one: ${isthmus`gateway --address HOST:PORT`}`,
+    },
   ],
   ['gateway-unreachable', { cause: 'the local mesh gateway cannot be reached', advice: checkNetwork }],
   [

@@ -1,4 +1,5 @@
 /** The step of `why` that checks whether this cluster's imports allow the caller to call a peer's service. */
+import { advised } from '../../lib/text/advice.ts'
 import { importCommand, reopenCommand } from '../authorization/imports.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
 import { shown } from '../names/service-name.ts'
@@ -26,7 +27,7 @@ export function consentStep(caller: string, plan: UpstreamPlan, scene: WhyScene)
   if (decision === undefined) {
     if (problem?.code !== 'not-imported') return undefined
     const text = `a name of isthmus up --dns reaches only what is imported for ${caller}, and ${resource.peer} has no imports`
-    return { step: 'import', state: 'failed', code: 'not-imported', text, next: `to allow it: ${importCommand(caller, resource)}` }
+    return { step: 'import', state: 'failed', code: 'not-imported', text, next: advised`to allow it: ${importCommand(caller, resource)}` }
   }
   const { exception } = decision
   const entry = `imported-services/${decision.entry}`
@@ -35,5 +36,5 @@ export function consentStep(caller: string, plan: UpstreamPlan, scene: WhyScene)
     return { step: 'import', state: 'ok', text: `${entry} lets ${caller} call ${shown(resource)}`, from }
   const text = `${entry} ${exception ? 'excepts' : 'does not list'} ${caller} for ${shown(resource)}, so its proxy refuses the call`
   const command = exception ? reopenCommand(exception) : importCommand(caller, resource)
-  return { step: 'import', state: 'failed', code: 'not-imported', text, from, next: `to allow it: ${command}` }
+  return { step: 'import', state: 'failed', code: 'not-imported', text, from, next: advised`to allow it: ${command}` }
 }

@@ -1,4 +1,5 @@
 /** The part of `why` about a caller that is an ingress or API gateway: which of its listeners lead to the service. */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import type { EdgeCertificate, EdgeListener } from '../snapshot/edge-listener.ts'
 import type { TokenExplainer, TokenReader } from '../authorization/jwt.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
@@ -42,7 +43,7 @@ export function explainEdge({ entry, listeners }: EdgeFacts, destination: Servic
   }
   const next =
     destination.peer === ''
-      ? `name it in ${entry} or in one of its routes, and give it the protocol of the listener; isthmus config read shows the Status of a route`
+      ? advised`name it in ${entry} or in one of its routes, and give it the protocol of the listener; ${isthmus`config read`} shows the Status of a route`
       : 'a gateway reaches a peer by a name of this cluster whose service-resolver redirects there: ask with that name'
   const text = `no listener of the gateway leads to ${shown(destination)}; the following steps assume one`
   return { step: 'upstream', state: 'failed', code: 'upstream-missing', text, next }

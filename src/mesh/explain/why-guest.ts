@@ -2,7 +2,7 @@
  * The steps of `why` that differ if the caller belongs to a guest (a partner that runs no mesh and calls with client certificates). The
  * guest's credentials take the place of a peering and its CA roots, and a mesh gateway always terminates TLS.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, isthmus } from '../../lib/text/advice.ts'
 import { guestHost, guestHostProblem } from '../names/guest-names.ts'
 import { nameKey, someCaller } from '../names/service-name.ts'
 import type { Guest } from '../peering/guest.ts'
@@ -13,7 +13,7 @@ import type { WhyScene } from './why-scene.ts'
 export function guestCredentialStep({ service, peer }: ServiceName, guest: Guest, scene: WhyScene): WhyStep {
   const isAny = service === '*' || service === someCaller
   const callers = guest.callers.filter(each => isAny || each.name === service)
-  const next = `isthmus guest update ${peer} --caller ${shellWord(`${isAny ? 'NAME' : service}=@FILE`)}`
+  const next = isthmus`guest update ${peer} --caller ${isAny ? 'NAME' : service}=@FILE`
   if (callers.length === 0) {
     const known = guest.callers.map(each => each.name).join(', ')
     const text = known ? `the guest ${peer} has no caller ${service}; its callers: ${known}` : `the guest ${peer} has no callers`
@@ -52,12 +52,12 @@ export function guestCertificateStep({ guestCertificateFailure: failure }: WhySc
 
 /** `upstream` is the upstream or chain that the gateway routes the requests by; undefined if it does not serve the guest. */
 export function guestGatewayStep(service: string, guest: string, proxyId: string, plan: GatewayPlan): { step: WhyStep; upstream?: string } {
-  const failed = (text: string, next: string) => ({
+  const failed = (text: string, next: AdviceText) => ({
     step: { step: 'gateway', state: 'failed', code: 'gateway-route-missing', text, next } as const,
   })
   const domain = plan.self.guests?.domain
   if (domain === undefined)
-    return failed(`${proxyId} serves no guests: they have no usable domain`, 'isthmus guest configure --domain DOMAIN')
+    return failed(`${proxyId} serves no guests: they have no usable domain`, isthmus`guest configure --domain DOMAIN`)
   const problem = guestHostProblem(service, guest)
   if (problem !== undefined)
     return failed(`a guest cannot call ${service}: ${problem}`, 'share it under another name, with a service-resolver')

@@ -16,7 +16,7 @@ import { names, type Intentions } from '../snapshot/snapshot.ts'
 import type { Provenance, ServiceName, WhyRule, WhyStep } from './why-report.ts'
 import { shown, isSameName } from '../names/service-name.ts'
 import { decisionCode } from './decision-facts.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { isObject } from '../../lib/shape.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import { afterNormalization } from '../routing/forwarded.ts'
@@ -97,7 +97,7 @@ export function explainCalledName(
   const decision = rule.authorize(l7 ? request : undefined)
   const from = [{ entry: `service-intentions/${name}`, index: entries.indexOf('service-intentions', name) ?? 0 }]
   if (decision.allow) return { step: 'intentions', state: 'ok', from, text: `${ruleOf(rule.source!)} lets it go on to ${self.service}` }
-  const [text, next] = [`${ruleOf(rule.source!)} does not allow it`, `to see the terms: isthmus share ${shellWord(name)}`]
+  const [text, next] = [`${ruleOf(rule.source!)} does not allow it`, advised`to see the terms: ${isthmus`share ${name}`}`]
   const proxy = entries.incapableProxy?.(name, self.service, source.peer)
   if (proxy)
     return { step: 'intentions', state: 'warning', from, next, text: `${text}, but is not enforced at ${self.service}, because ${proxy}` }
@@ -196,14 +196,14 @@ function allowByResource({ service: name, peer, partition }: ServiceName, servic
 function describeDecision(
   decision: Decision,
   { caller, service, decides, view, plan, entry }: DecisionContext,
-): { text: string; next: string } {
+): { text: string; next: AdviceText } {
   const callerText = shown(caller)
   // The advice shows the whole entry, because a write replaces the previous one, and callers that have access now must keep it.
   const source = { Name: caller.service, ...(caller.peer === '' ? {} : { Peer: caller.peer }), Action: 'allow' }
   const called = shown({ service, peer: '', partition: partitionOf(plan.self.partition) })
   const { pod, defaultAction } = plan.self
   const byCommand = caller.partition
-    ? `allow it: isthmus intention create --replace ${shellWord(callerText)} ${shellWord(called)}`
+    ? advised`allow it: ${isthmus`intention create --replace ${callerText} ${called}`}`
     : `allow it in service-intentions/${service}: ${entryWithSource(entry, service, source)}`
   const isResource = pod && (!entry || (isObject(entry['Meta']) && entry['Meta']['external-source'] === 'kubernetes'))
   const allowIt = isResource ? allowByResource(caller, service, pod.namespace) : byCommand

@@ -1,5 +1,5 @@
 /** The part of `why` about a service behind a terminating gateway: whether one is registered, and the instances that it dials. */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Endpoint } from '../snapshot/snapshot.ts'
 import type { WhyStep } from './why-report.ts'
@@ -33,7 +33,7 @@ function linkStep({ gateway, plan }: LinkFacts, { service, serverName, health }:
   const name = `the terminating gateway ${gateway}`
   const [linked] = plan?.linked.values() ?? []
   if (plan === undefined || linked === undefined) {
-    const next = `start it: isthmus gateway --kind terminating --name ${shellWord(gateway)} --address HOST:PORT`
+    const next = advised`start it: ${isthmus`gateway --kind terminating --name ${gateway} --address HOST:PORT`}`
     return { code: 'no-gateway', text: `${service} is linked to ${name}, of which no instance is registered`, next }
   }
   const { serverNames, tls } = linked.resource

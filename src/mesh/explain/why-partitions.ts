@@ -3,6 +3,7 @@
  * whether the service is exported to the user's partition, and how to reach it. The other partition's config entries, checks and intentions
  * are shown only if `PartitionFacts.inside` is set.
  */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { dialledName } from '../edge/sources.ts'
 import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
@@ -88,7 +89,7 @@ export function explainForeignTarget(plan: UpstreamPlan, call: AuthorizedCall, s
     if (step.step !== 'endpoints') return step
     const reached = throughGateways
       ? withGatewaySide(gatewayStep(plan, scene), plan)
-      : { ...step, ...(step.next && { next: `in the partition ${partition}, ${step.next}` }) }
+      : { ...step, ...(step.next && { next: advised`in the partition ${partition}, ${step.next}` }) }
     return reached.state === 'ok' ? [reached, ...lostSteps(plan, instances(service))] : reached
   })
   const caller = { ...call.caller, partition: scene.partition }
@@ -118,6 +119,6 @@ function gatewayStep(plan: UpstreamPlan, scene: WhyScene): WhyStep {
     }
   }
   const lacking = hasGateway() ? scene.partition : partition
-  const next = `start one: isthmus gateway --partition ${shellWord(lacking)} --address HOST:PORT; or call directly, with the mesh gateway mode none (a mode in the registration of the caller's upstream or proxy wins over service-defaults and proxy-defaults)`
+  const next = advised`start one: ${isthmus`gateway --partition ${lacking} --address HOST:PORT`}; or call directly, with the mesh gateway mode none (a mode in the registration of the caller's upstream or proxy wins over service-defaults and proxy-defaults)`
   return { step: 'gateway', state: 'failed', code: 'no-gateway', text: `the partition ${lacking} has no healthy mesh gateway`, next }
 }

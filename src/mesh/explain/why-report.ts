@@ -4,6 +4,7 @@
  * names.
  */
 import * as z from 'zod'
+import { type AdviceText, commandsIn, plainText } from '../../lib/text/advice.ts'
 import { failureReasons, whyCodes } from '../records/failure-reasons.ts'
 
 export const whySteps = [
@@ -104,7 +105,8 @@ export const WhyStep = z.object({
   /** Set if `next` is about a share, and so also suits a host of `isthmus up`. */
   isNextForShare: z.boolean().optional(),
 })
-export type WhyStep = z.infer<typeof WhyStep>
+/** A step before `settle` puts it in a report. */
+export type WhyStep = Omit<z.infer<typeof WhyStep>, 'next'> & { next?: AdviceText | undefined }
 
 /** Data for a live probe: where the app dials, and the expected identities on the path. */
 export const WhyProbe = z.object({
@@ -152,6 +154,8 @@ export const WhyReport = z.object({
   code: z.enum(whyCodes).optional(),
   text: z.string(),
   next: z.string().optional(),
+  /** The words of the commands in `next` (lib/text/advice.ts). */
+  commands: z.array(z.array(z.string())).optional(),
   steps: z.array(WhyStep),
   probe: WhyProbe.optional(),
 })
@@ -204,11 +208,13 @@ export function settle(
   const each = [...targets].map(target => verdictOf(steps.filter(step => step.target === undefined || step.target === target)))
   const found = each.length === 0 ? [verdictOf(steps)] : each
   const { verdict, decisive } = found[0]!
-  const report = { ...question, steps, ...(probe ? { probe } : {}) }
+  const plainSteps = steps.map(({ next, ...step }) => ({ ...step, ...(next && { next: plainText(next) }) }))
+  const report = { ...question, steps: plainSteps, ...(probe ? { probe } : {}) }
   if (found.some(other => other.verdict !== verdict)) {
     const list = [...targets].map((target, i) => `${target}: ${found[i]!.verdict}`).join(', ')
     return { ...report, verdict: 'depends', text: `it depends on where the split sends the request: ${list}` }
   }
-  const { code, next, text = '' } = decisive ?? {}
-  return { ...report, verdict, text, ...(code ? { code } : {}), ...(next ? { next } : {}) }
+  const { code, next = '', text = '' } = decisive ?? {}
+  const commands = commandsIn(next)
+  return { ...report, verdict, text, ...(code ? { code } : {}), ...(next ? { next: plainText(next) } : {}), ...(commands && { commands }) }
 }

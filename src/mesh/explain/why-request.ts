@@ -1,4 +1,5 @@
 /** The part of `why` about a client's request to an ingress or API gateway: its listener, certificate, host and rule, and the services that the rule leads to. */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import { routeMatchOf } from '../edge/edge-routes.ts'
@@ -113,8 +114,8 @@ function certificateStep({ port, tls }: EdgeListener, edge: EdgeFacts, { origin:
 function ruleStep(admission: Admission, listener: EdgeListener, { entry }: EdgeFacts, asked: EdgeRequest): WhyStep {
   const { gateway, origin, request: sent, from } = asked
   const failed = { step: 'rule', state: 'failed' } as const
-  const status = 'isthmus config read shows in the Status of a route why it is not bound'
-  const addTo = entry.startsWith('api-gateway/') ? `a route of ${entry}; ${status}` : entry
+  const status = advised`${isthmus`config read`} shows in the Status of a route why it is not bound`
+  const addTo = entry.startsWith('api-gateway/') ? advised`a route of ${entry}; ${status}` : entry
   switch (admission.result) {
     case 'redirect': {
       const url = originText({ ...origin, scheme: 'https', port: listener.redirectPort }) + sent.path
@@ -129,19 +130,19 @@ function ruleStep(admission: Admission, listener: EdgeListener, { entry }: EdgeF
           ...failed,
           code: 'no-route',
           text: 'the listener leads to no service: the connection is closed',
-          next: `name one in ${addTo}`,
+          next: advised`name one in ${addTo}`,
         }
       // The report must not contain header values, so a Host header's value is not shown.
       const host = sent.headers.some((name, i) => i % 2 === 0 && name === 'host') ? 'the Host header' : admission.authority
       const details = listener.hosts.slice(0, maxShown).map(({ name }) => `it has the host ${name}`)
       const text = `no host of the listener matches ${host}: the answer is 404`
-      return { ...failed, code: 'no-route', text, details, next: `add the host to ${addTo}` }
+      return { ...failed, code: 'no-route', text, details, next: advised`add the host to ${addTo}` }
     }
     case 'no-rule': {
       const { host, request } = admission
       const details = host.rules.slice(0, maxShown).map(each => `${each.entry} (${matchText(each.match)}): ${misfit(each.match, request)}`)
       const text = `no rule of the host ${host.name} matches, and those of other hosts are not tried: the answer is 404`
-      return { ...failed, code: 'no-route', text, details, next: `add a rule for it to ${addTo}` }
+      return { ...failed, code: 'no-route', text, details, next: advised`add a rule for it to ${addTo}` }
     }
     case 'routed': {
       const { host, rule, request, targets } = admission

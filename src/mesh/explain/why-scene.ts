@@ -1,4 +1,5 @@
 /** The data about one call that the agent passes to `why`. */
+import type { AdviceText } from '../../lib/text/advice.ts'
 import type { ImportDecision } from '../authorization/imports.ts'
 import type { ConfigEntryKind } from '../config/config-entry.ts'
 import type { Freshness } from '../peering/freshness.ts'
@@ -79,7 +80,7 @@ export interface WhyScene {
    * Returns an explanation and a next step if the intention for this caller from a peer has expired, or if the Kubernetes resources that
    * could share the service are suspended. Otherwise returns undefined.
    */
-  expiredShare(service: string, caller: PeerCaller): { text: string; next: string } | undefined
+  expiredShare(service: string, caller: PeerCaller): { text: string; next: AdviceText } | undefined
   /** Returns the intentions of a name that also apply where a partner's call is routed to another service. */
   calledName(name: string): CalledName
   /** Describes a running proxy that cannot apply these intentions to the peer's calls to `target`. */
@@ -106,7 +107,7 @@ export interface WhyScene {
   links(service: string): readonly LinkFacts[]
   gateways(): readonly { proxyId: string; isDown: boolean; plan: GatewayPlan }[]
   /** Set if the caller is a guest, and a mesh gateway has reported that it has no usable server certificate for guests. */
-  guestCertificateFailure?: { text: string; next: string; isExpired: boolean } | undefined
+  guestCertificateFailure?: { text: string; next: AdviceText; isExpired: boolean } | undefined
   health(service: string, peer: string, endpoint: Endpoint): string
   certificates(pems: readonly string[]): WhyCertificate[]
 }

@@ -1,7 +1,7 @@
 /**
  * The advice of `why` for the caller `host`, whose operator uses `up`, `share` and `import` instead of registrations and config entries.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ServiceName, WhyStep } from './why-report.ts'
 
@@ -9,16 +9,16 @@ import type { ServiceName, WhyStep } from './why-report.ts'
 export function singleHostAdvice(
   { step, code, isNextForShare, isLocalGateway }: WhyStep,
   { source, destination }: Record<'source' | 'destination', ServiceName>,
-): string | undefined {
+): AdviceText | undefined {
   const peer = source.peer || destination.peer
   if (source.service !== hostService || peer === '' || isNextForShare) return undefined
-  const service = shellWord(destination.service)
+  const service = destination.service
   switch (code) {
     case 'unknown-source':
     case 'upstream-missing':
-      return `open a port for it: isthmus import ${shellWord(`${destination.service}@${peer}`)} --listen PORT`
+      return advised`open a port for it: ${isthmus`import ${destination.service}@${peer} --listen PORT`}`
     case 'unknown-peer':
-      return '"isthmus status" lists the partners; to add one: isthmus invite NAME, or isthmus accept FILE'
+      return advised`"isthmus status" lists the partners; to add one: isthmus invite NAME, or ${isthmus`accept FILE`}`
     case 'sidecar-down':
     case 'peering-down':
     case 'peering-stale':
@@ -34,12 +34,12 @@ export function singleHostAdvice(
       // A share that has ended for a proxy's plan is reported in the step `tls`, with its own advice.
       if (step === 'tls') return undefined
       return source.peer
-        ? `share it: isthmus share ${service} --with ${peer}`
-        : `ask the operator of ${peer} to share it: isthmus share ${service} --with YOUR_NAME`
+        ? advised`share it: ${isthmus`share ${service} --with ${peer}`}`
+        : advised`ask the operator of ${peer} to share it: ${isthmus`share ${service} --with YOUR_NAME`}`
     case 'denied':
     case 'denied-permission':
     case 'denied-by-default':
-      return `"isthmus share ${service}" shows the terms; to change them: isthmus share ${service} --with ${peer} --path PATH --method METHOD`
+      return advised`"${isthmus`share ${service}`}" shows the terms; to change them: ${isthmus`share ${service} --with ${peer} --path PATH --method METHOD`}`
     default:
       return undefined
   }

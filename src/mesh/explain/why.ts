@@ -2,6 +2,7 @@
  * `why`: explains a call by replaying it on the plans of the proxies on its path. Pure: the agent passes in all data (`WhyScene`), and
  * every decision is made by the function that the proxy uses.
  */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
 import { nearName } from '../../lib/text/near-name.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
@@ -147,8 +148,8 @@ class Explanation {
       })
     } else if (isDown) {
       const next = edge
-        ? 'start it: isthmus gateway --kind KIND --name NAME --address HOST:PORT'
-        : `start it on the host of the app: isthmus sidecar --for ${shellWord(source.service)}`
+        ? advised`start it: ${isthmus`gateway --kind KIND --name NAME --address HOST:PORT`}`
+        : advised`start it on the host of the app: ${isthmus`sidecar --for ${source.service}`}`
       const critical = `${text}, which is critical: it does not run, or its check does not reach it`
       this.#add({ step: 'source', state: 'warning', code: 'sidecar-down', text: critical, from, next })
     } else this.#add({ step: 'source', state: 'ok', text, from })
@@ -207,7 +208,7 @@ class Explanation {
           ? `${destination.service} is not exported to any peer`
           : `${destination.service} is exported to ${listed(consumers)}, not to ${source.peer}`
       const next = peer?.guest
-        ? `isthmus share ${shellWord(destination.service)} --with ${shellWord(`${source.service}@${source.peer}`)}`
+        ? isthmus`share ${destination.service} --with ${source.service}@${source.peer}`
         : `add ${JSON.stringify(row)} to the Services of ${exports}`
       const unknown = this.#scene.unknownConsumers(destination.service)
       const also = unknown.length === 0 ? '' : `; its export names ${unknown.join(', ')}, but there is no such peering`
@@ -276,13 +277,13 @@ class Explanation {
     const { service } = this.#question.source
     if (missing === 'gateway') {
       const kind = this.#scene.indexOf('ingress-gateway', service) === undefined ? 'api' : 'ingress'
-      const next = `check the host of the URL, which "isthmus import" lists; if ${service} is a gateway, start it: isthmus gateway --kind ${kind} --name ${shellWord(service)} --address HOST:PORT`
+      const next = advised`check the host of the URL, which "${isthmus`import`}" lists; if ${service} is a gateway, start it: ${isthmus`gateway --kind ${kind} --name ${service} --address HOST:PORT`}`
       const text = `no ingress or API gateway ${service} is registered, and the URL has no mesh name such as api.virtual.consul, nor an imported host`
       const details = [`if ${service} is an app, give the called service instead of the URL: isthmus why ${shellWord(service)} SERVICE`]
       return this.#add({ step: 'source', state: 'failed', code: 'unknown-source', text, details, next })
     }
     const text = missing === 'service' ? `no service ${service} is registered` : `${service} is registered, but has no sidecar`
-    const next = `register ${service} with Connect.SidecarService and run: isthmus sidecar --for ${shellWord(service)}`
+    const next = advised`register ${service} with Connect.SidecarService and run: ${isthmus`sidecar --for ${service}`}`
     const url = shellWord(`http://${hostOf(this.#question.destination)}`)
     const details = [`for a caller under isthmus run --as, ask: isthmus why ${shellWord(service)} ${url}`]
     this.#add({ step: 'source', state: 'failed', code: 'unknown-source', text, details, next })
@@ -354,10 +355,10 @@ class Explanation {
 
   #peer(name: string): PeerFacts | undefined {
     const peer = this.#scene.peer(name)
-    const ifEnded = `if the partnership has ended: isthmus peering offboard --name ${shellWord(name)}; otherwise `
+    const ifEnded = advised`if the partnership has ended: ${isthmus`peering offboard --name ${name}`}; otherwise `
     if (peer === undefined) {
       const isShared = this.#scene.unknownConsumers(this.#question.destination.service).includes(name)
-      const next = `${isShared ? ifEnded : ''}establish the peering: run isthmus peering generate-token in the other cluster, then isthmus peering establish here`
+      const next = advised`${isShared ? ifEnded : ''}establish the peering: run isthmus peering generate-token in the other cluster, then ${isthmus`peering establish`} here`
       this.#add({ step: 'peering', state: 'failed', code: 'unknown-peer', text: `there is no peering ${name}`, next })
       return undefined
     }
@@ -366,12 +367,12 @@ class Explanation {
     const text = `peering ${name} is ${state}; its data is ${describeFreshness(freshness)}${way ? `; ${way}` : ''}`
     const from = [{ entry: `peering/${name}`, index }]
     if (state === 'DELETING' || state === 'TERMINATED') {
-      const next = `${ifEnded}delete it here and establish it again`
+      const next = advised`${ifEnded}delete it here and establish it again`
       this.#add({ step: 'peering', state: 'failed', code: 'peering-down', text, from, next })
     } else if (peer.guest)
       this.#add({ step: 'peering', state: 'ok', text: `${name} is a guest: it calls with client certificates, and exports nothing`, from })
     else if (!flowing.has(state) || freshness.state === 'FROZEN') {
-      const next = `for the cause run: isthmus peering read --name ${name}; until the peering is connected again, calls use the data received last`
+      const next = advised`for the cause run: ${isthmus`peering read --name ${name}`}; until the peering is connected again, calls use the data received last`
       this.#add({ step: 'peering', state: 'warning', code: 'peering-stale', text, from, next })
     } else this.#add({ step: 'peering', state: 'ok', text, from })
     return peer
@@ -409,7 +410,7 @@ class Explanation {
     else if (imported !== undefined) this.#add(trustStep([], `peer ${peer}`, this.#scene))
     else if (state !== undefined && !flowing.has(state)) {
       const text = `the peering with ${peer} is ${state}, not ACTIVE, and ${service} was not imported before`
-      const next = `for the cause run: isthmus peering read --name ${peer}`
+      const next = advised`for the cause run: ${isthmus`peering read --name ${peer}`}`
       this.#add({ step: 'import', state: 'failed', code: 'peering-down', text, next })
     } else if (exports.some(each => isSameName(each, service))) {
       this.#add(outageStep({ service, peer }, undefined))
@@ -426,8 +427,7 @@ class Explanation {
     const { source, destination } = this.#question
     const sni = externalSni(destination.service, source.peer, this.#scene.trustDomain, this.#scene.partition)
     const gateways = this.#scene.gateways()
-    const next =
-      'start one with isthmus gateway --address HOST:PORT, on an address that the peer can reach; any address will do if the peering was established here'
+    const next = advised`start one with ${isthmus`gateway --address HOST:PORT`}, on an address that the peer can reach; any address will do if the peering was established here`
     if (gateways.length === 0) {
       this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text: 'this cluster has no mesh gateway', next })
       return this.#passedThrough(undefined)
@@ -435,7 +435,7 @@ class Explanation {
     const serving = gateways.find(each => !each.isDown)
     if (serving === undefined) {
       const text = 'no mesh gateway of this cluster is healthy'
-      const next = 'start one with isthmus gateway --address HOST:PORT; if one is running, look at its health checks'
+      const next = advised`start one with ${isthmus`gateway --address HOST:PORT`}; if one is running, look at its health checks`
       this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text, next })
       return this.#passedThrough(undefined)
     }
@@ -526,7 +526,7 @@ class Explanation {
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
     // An unrestricted intention at the target would give the caller more than its share. The list of shares advises the same terms.
     if (atName && step?.state === 'failed') {
-      step.next = `follow the warning of: isthmus share ${shellWord(this.#question.destination.service)}`
+      step.next = advised`follow the warning of: ${isthmus`share ${this.#question.destination.service}`}`
       step.isNextForShare = true
     }
     if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))

@@ -2,12 +2,13 @@
  * Every reason for which a call fails or is denied, one row each. The types, the codes of `why`, the flags in access logs, the explanations
  * of `top` and the tables in docs/ (`npm run docs`) are derived from the rows. The keys are released API.
  */
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 
 export interface Explained {
   /** A clause that completes a sentence, such as "no route matches". */
   cause: string
   /** The next step for the user. Undefined where running `isthmus why` gives a better answer. */
-  advice?: string
+  advice?: AdviceText
 }
 
 /** Envoy's `%RESPONSE_FLAGS%`. */
@@ -47,11 +48,15 @@ const definitions = {
   'not-exported': { why: 'the service is not exported to the cluster or the partition of the caller' },
   'not-imported': {
     why: 'an `imported-services` entry applies to the peer, and does not list this caller for the service',
-    call: { flag: '-', cause: 'no import allows the call', advice: 'Allow it with isthmus import, or stop the calls.' },
+    call: { flag: '-', cause: 'no import allows the call', advice: advised`Allow it with ${isthmus`import`}, or stop the calls.` },
     denial: 'by the imports of this cluster',
   },
   'share-ended': {
-    call: { flag: '-', cause: 'the share has expired, was withdrawn or is not offered', advice: 'To see which, and when: isthmus import' },
+    call: {
+      flag: '-',
+      cause: 'the share has expired, was withdrawn or is not offered',
+      advice: advised`To see which, and when: ${isthmus`import`}`,
+    },
   },
   'peer-unavailable': {
     call: { flag: 'UH', cause: 'the peer has no running gateway, or no instance of the service', advice: 'Tell its operator.' },
@@ -60,7 +65,7 @@ const definitions = {
     call: {
       flag: '-',
       cause: 'a web page of another site sent the call to an imported port or name',
-      advice: 'If you trust the site, repeat isthmus import with --allow-origin.',
+      advice: advised`If you trust the site, repeat ${isthmus`import`} with --allow-origin.`,
     },
   },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },
@@ -127,7 +132,7 @@ const definitions = {
   },
   'guest-refused': {
     why: 'the guest has no such caller, or its certificates have expired',
-    call: { flag: '-', cause: "the guest's client certificate is not accepted", advice: 'Compare it with isthmus guest read.' },
+    call: { flag: '-', cause: "the guest's client certificate is not accepted", advice: advised`Compare it with ${isthmus`guest read`}.` },
   },
   'unknown-identity': {
     why: "the caller's identity is not accepted: no intention can name it, or its peer may not call the service",

@@ -1,9 +1,10 @@
 /** Names each limit at which a proxy refuses or drops something, and the step that raises it. Logs and diagnostics share these texts. */
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 
 export interface LimitText {
   /** Completes "reached …". `value` is the size of the limit. */
   name: (value: number) => string
-  advice: string
+  advice: AdviceText
   /** The advice on a host of `isthmus up`, if it differs. */
   adviceOfUp?: (value: number) => string
   /** An operator has set this limit, or reaching it fails no call of an identified caller. It is therefore only a warning. */
@@ -12,7 +13,7 @@ export interface LimitText {
 
 const fairPart = 'One partner gets at most half of it, plus its own reserve.'
 const ofService = {
-  advice: `${fairPart} If the calls are wanted, raise --max-connections of "isthmus sidecar --all".`,
+  advice: advised`${fairPart} If the calls are wanted, raise --max-connections of "${isthmus`sidecar --all`}".`,
   adviceOfUp: (value: number) =>
     `${fairPart} Calls also pile up while an app hangs. If they are wanted, raise the limit there: isthmus up --max-connections ${2 * value}`,
 }
@@ -53,7 +54,7 @@ const texts = {
   },
   'caller-quota': {
     name: () => 'the quota of a caller',
-    advice: 'If the calls are wanted, raise --rate or --concurrency of "isthmus share", or the Limits of the intention.',
+    advice: advised`If the calls are wanted, raise --rate or --concurrency of "${isthmus`share`}", or the Limits of the intention.`,
     isWarning: true,
   },
   'peer-quota': {

@@ -178,6 +178,8 @@ export const Problem = z.object({
   cause: z.string().optional(),
   /** What to do or to look at next. */
   advice: z.string(),
+  /** The words of the commands in `advice` (lib/text/advice.ts). */
+  commands: z.array(z.array(z.string())).optional(),
 })
 export type Problem = z.infer<typeof Problem>
 

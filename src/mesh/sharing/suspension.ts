@@ -2,7 +2,7 @@
  * A suspension stops Kubernetes resources from sharing services with a peer (exporting them and allowing its callers). `unshare --peer`
  * creates it, and `share --resume` ends it.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { isSameName } from '../names/service-name.ts'
 
 export interface Suspension {
@@ -28,6 +28,6 @@ export function suspensionText({ peer, services, since }: Suspension): string {
   return `since "unshare --peer" at ${since}, no Kubernetes resource shares ${services?.join(', ') ?? 'a service'} with ${peer}`
 }
 
-export function resumeAdvice({ peer }: Pick<Suspension, 'peer'>): string {
-  return `to let them share again, an operator runs: isthmus share --resume ${shellWord(peer)}`
+export function resumeAdvice({ peer }: Pick<Suspension, 'peer'>): AdviceText {
+  return advised`to let them share again, an operator runs: ${isthmus`share --resume ${peer}`}`
 }

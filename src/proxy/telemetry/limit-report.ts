@@ -1,5 +1,6 @@
 /** Counts and logs each refusal at a limit of a proxy, and remembers the recent ones for its traffic reports. */
 import { LRUCache } from 'lru-cache'
+import { plainText } from '../../lib/text/advice.ts'
 import type { Logger } from '../../lib/log.ts'
 import { limitTexts, type LimitName } from '../../mesh/records/proxy-limits.ts'
 import { reportLimits, type ReachedLimit } from '../../wire/traffic-report.ts'
@@ -44,6 +45,10 @@ export class LimitReport {
 
   #log(limit: LimitName, peer: string, value: number): void {
     const { name, advice, isWarning } = limitTexts[limit]
-    this.#failures?.report(isWarning ? 'info' : 'warn', '', `reached ${name(value)}${peer && ` in calls with ${peer}`}. ${advice}`)
+    this.#failures?.report(
+      isWarning ? 'info' : 'warn',
+      '',
+      `reached ${name(value)}${peer && ` in calls with ${peer}`}. ${plainText(advice)}`,
+    )
   }
 }

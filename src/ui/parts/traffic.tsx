@@ -78,7 +78,7 @@ export function Problems({ problems }: { problems: Problem[] }) {
   )
 }
 
-function ProblemText({ Kind, Text, Advice, Service, Peer, Source, Destination }: Problem) {
+function ProblemText({ Kind, Text, Advice, Commands, Service, Peer, Source, Destination }: Problem) {
   const link = (text: string, to: string) =>
     !location.hash.startsWith(to) && (
       <a class="button small" href={to}>
@@ -89,7 +89,7 @@ function ProblemText({ Kind, Text, Advice, Service, Peer, Source, Destination }:
     <div class="problem">
       <div>
         <p>{Text}</p>
-        {!(Source && Advice.startsWith('See why: isthmus why')) && <p class="hint">{Advice}</p>}
+        {!(Source && Commands?.[0]?.[1] === 'why') && <p class="hint">{Advice}</p>}
       </div>
       {Source && Kind === 'intention-missing' && (
         <button type="button" class="small" onClick={() => editIntention(parseName(Source), Destination)}>

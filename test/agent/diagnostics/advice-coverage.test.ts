@@ -22,6 +22,7 @@ const kinds = {
 }
 
 const inError = { notRun: 'is in the error of a refused request, not in a problem or an access report' }
+const ofWrongClock = { notRun: 'needs a wrong clock, as in test/lifetime/expiry.test.ts' }
 const mention = { notRun: 'names a command without its arguments' }
 
 /** For each file and command: text from the end-to-end test that runs it, or why none does. */
@@ -59,7 +60,9 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     up: 'the token of the sidecars is deleted',
   },
   'server-problems': { 'force-leave': 'removes the lost server' },
-  'share-command': { share: 'host-rejected' },
+  'runtime-problems': { share: 'host-rejected' },
+  'member-problems': { share: 'member-mismatch' },
+  'clock-problems': { 'acl token reinstate': ofWrongClock, 'join-token reinstate': ofWrongClock },
   'unenforced-problems': { 'connect redirect-traffic': mention },
   'closed-upstreams': { unimport: 'a port for a share that has ended' },
   'failure-causes': { gateway: 'starts the gateway of a partition' },
@@ -148,6 +151,7 @@ t.test('each advised command has a test, or a reason for having none', async t =
       const code = readFileSync(`src/${folder}/${file}`, 'utf8')
         .replaceAll(/^\s*(?:\/?\*|\/\/).*/gm, '')
         .replaceAll(/'isthmus'(?:,\s+'[a-z-]+')+/g, list => list.replaceAll(/',\s+'/g, ' '))
+        .replaceAll('isthmus`', 'isthmus ')
       for (const name of new Set(Array.from(code.matchAll(command), each => each[1]!).filter(each => !changesNothing.test(each)))) {
         const row = advised[file.slice(0, -3)]?.[name]
         t.ok(typeof row === 'string' ? tests.some(each => each.includes(row)) : row, `isthmus ${name}, in ${folder}/${file}`)

@@ -2,6 +2,7 @@
 import t from 'tap'
 import { guestProblems } from '../../../src/agent/diagnostics/guest-problems.ts'
 import type { TrafficScene } from '../../../src/agent/traffic/traffic-rows.ts'
+import { plainText } from '../../../src/lib/text/advice.ts'
 import { managementAuthorizer, type Authorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { proxyKey } from '../../../src/wire/traffic-report.ts'
 import { dayMs, issue } from '../../support/partner-pki.ts'
@@ -34,7 +35,7 @@ function problems({
   const scene = { tables, nowMs, heard: [{ following: [], reports: [], ...heard }] } as unknown as TrafficScene
   return Array.from(
     guestProblems(scene, by, () => namesServer),
-    each => `${each.severity} ${each.text} ${each.advice}`,
+    each => `${each.severity} ${each.text} ${plainText(each.advice)}`,
   ).join('\n')
 }
 

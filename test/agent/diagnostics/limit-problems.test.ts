@@ -1,6 +1,7 @@
 // The rules for reached limits and for small hosts. test/proxy/partner-limits.test.ts shows that proxies report them.
 import t from 'tap'
 import { limitProblems } from '../../../src/agent/diagnostics/limit-problems.ts'
+import { inOrder } from '../../../src/agent/diagnostics/problems.ts'
 import type { TrafficRows, TrafficScene } from '../../../src/agent/traffic/traffic-rows.ts'
 import { denyAllAuthorizer, managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { sidecarsTokenMeta } from '../../../src/mesh/catalog/single-host.ts'
@@ -11,7 +12,7 @@ function problems(report: object, { isUp = true, partners = 0, by = managementAu
     tables: { node: () => ({ value: { meta: isUp ? { [sidecarsTokenMeta]: 'x' } : {} } }) },
     peerings: [...Array.from({ length: partners }, () => ({ state: 'ACTIVE' })), { state: 'PENDING' }],
   }
-  return [...limitProblems(rows as unknown as TrafficRows, scene as unknown as TrafficScene, by)]
+  return inOrder([...limitProblems(rows as unknown as TrafficRows, scene as unknown as TrafficScene, by)])
 }
 
 const refusal = { limit: 'service-inbound', peer: 'acme', value: 4096, count: 9, ageMs: 0 }

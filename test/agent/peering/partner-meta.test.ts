@@ -15,7 +15,7 @@ await t.test('a mixed-up invitation', async t => {
   await vendor.run('invite globex')
   const report = await vendor.run('check')
   t.match(report, /failed .* calls itself globex, which is another partner/)
-  t.match(await vendor.run(/isthmus (peering update.*?);/.exec(report.replaceAll(/ --http-addr \S+/g, ''))![1]!), 'Updated acme')
+  t.match(await vendor.run(/isthmus (peering update.*?);/.exec(report.replaceAll(/ --http-addr [^\s;]+/g, ''))![1]!), 'Updated acme')
   t.notMatch(await vendor.run('status'), 'calls itself', 'the advised command confirms the name')
   await vendor.run('invite acme --renew')
   t.notMatch(await vendor.run('status'), 'calls itself', 'also for a renewal')

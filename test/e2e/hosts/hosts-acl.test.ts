@@ -74,7 +74,7 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
       }
       const missing = await finding()
       t.match(missing, { State: 'warning', Text: 'has no token' })
-      const [, creating = '', setting = ''] = /isthmus (.*) \| isthmus (.*)$/.exec(missing!.Next!)!
+      const [, creating = '', setting = ''] = /isthmus (.*) \| isthmus (.*)$/.exec(missing!.Next as string)!
       const created = (await run(creating)).stdout
       await run(setting, created)
       t.equal((await dig(port, 'web.service.consul', 'A')).rcode, 'NOERROR')

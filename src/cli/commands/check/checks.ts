@@ -2,10 +2,11 @@
  * The checks of `isthmus check`: the problems that `isthmus status` shows, TLS handshakes with the gateways of peers, and the clock and the
  * store of this machine. Rules about the cluster belong in agent/diagnostics.
  */
+import { plainText, withCommands } from '../../../lib/text/advice.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { messageOf } from '../../../lib/errors.ts'
-import { noAppCheck } from '../../../mesh/explain/why-report.ts'
+import { noAppCheck, type WhyReport } from '../../../mesh/explain/why-report.ts'
 import { shortTime, skewLimitsMs, type TrafficSummary, type PeerCondition, type Problem } from '../../../mesh/records/traffic-summary.ts'
 import type { ImportRow } from '../../../wire/imports.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
@@ -25,6 +26,7 @@ import { kindOf, peerOutages } from '../../../mesh/records/problem-kinds.ts'
 const peersAtOnce = 4
 
 const unchecked = (error: unknown) => [failed(`cannot be checked: ${messageOf(error)}`)]
+const nextOf = ({ next, commands }: WhyReport) => next && withCommands(next, commands)
 
 export async function* runChecks(client: AgentClient, context: CliContext): AsyncGenerator<[subject: string, results: Result[]]> {
   let summary: TrafficSummary
@@ -92,7 +94,7 @@ function checkGuests({ peers }: TrafficSummary, causes: Causes): Result[] {
   const names = peers.flatMap(each => (each.isGuest ? each.peer : []))
   return [
     ...(names.length > 0 ? [ok(`registered: ${listedOnce(names)}`)] : []),
-    ...causes.take('guests', each => each.kind === 'guest-refused').map(({ Text, Next }) => ok(`${Text}\n${Next}`)),
+    ...causes.take('guests', each => each.kind === 'guest-refused').map(({ Text, Next = '' }) => ok(`${Text}\n${plainText(Next)}`)),
     ...causes.take('guests'),
   ]
 }
@@ -104,7 +106,7 @@ function orElse(results: Result[], text: string): Result[] {
 /** Reports nothing for an agent of an earlier release, or if the token lacks `agent:read`. */
 async function agentWarnings(client: AgentClient): Promise<Result[]> {
   const problems = await client.json<AgentProblem[]>('GET', agentProblemsPath).catch(() => [])
-  return problems.map(({ Text, Advice }) => warning(Text, Advice))
+  return problems.map(({ Text, Advice, Commands }) => warning(Text, withCommands(Advice, Commands)))
 }
 
 /**
@@ -175,7 +177,7 @@ async function checkImports(
   return [
     ...unimported.map(service => ok(`${service}@${peer} is not imported, so no local service may call it`)),
     ...groupsOf(unexplained, each => each.report.code).map(group =>
-      failed(`${listedOnce(group.map(each => `${each.service}@${peer}`))}: ${group[0].report.text}`, group[0].report.next),
+      failed(`${listedOnce(group.map(each => `${each.service}@${peer}`))}: ${group[0].report.text}`, nextOf(group[0].report)),
     ),
     ...pathResults(peer, probes, passing, causes),
   ]
@@ -194,8 +196,9 @@ async function workingShares(client: AgentClient, { problems, peers, isCauses }:
   for (const group of groupsOf(working, row => row.Service)) {
     const { Service, Caller, Peer } = group[0]
     const source = `${Caller.replace('*', '') || someCaller}@${Peer}`
-    const { verdict, steps, text, next } = await askWhy(client, { source, destination: Service })
-    if (verdict === 'unreachable' && connected.has(Peer)) results.push(failed(`${Service} for ${Caller}@${Peer}: ${text}`, next))
+    const report = await askWhy(client, { source, destination: Service })
+    const { verdict, steps, text } = report
+    if (verdict === 'unreachable' && connected.has(Peer)) results.push(failed(`${Service} for ${Caller}@${Peer}: ${text}`, nextOf(report)))
     const isUnchecked = steps.some(step => step.endpoints?.some(each => each.health === noAppCheck))
     const health = isUnchecked ? 'a proxy, but its app has no health check' : 'a healthy instance'
     for (const some of verdict === 'unreachable' ? [] : groupsOf(group, row => guests.has(row.Peer) || row))

@@ -1,4 +1,5 @@
 /** Prints the results of `check` and `preflight` by subject, and fails the command if any result has failed. */
+import { plainText } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { checkFormat, say } from '../../command.ts'
@@ -36,5 +37,8 @@ export async function printResults(
 
 function linesOf({ State, Text, Next }: Result): string[] {
   const [first, ...more] = Text.split('\n')
-  return [`  ${State.padEnd(8)} ${first}`, ...[...more, ...(Next ? [`next: ${Next}`] : [])].map(line => `${' '.repeat(11)}${line}`)]
+  return [
+    `  ${State.padEnd(8)} ${first}`,
+    ...[...more, ...(Next ? [`next: ${plainText(Next)}`] : [])].map(line => `${' '.repeat(11)}${line}`),
+  ]
 }

@@ -1,21 +1,22 @@
 /** A line of `isthmus check`. */
+import { type AdviceText, withCommands } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 
 export interface Result {
   State: 'ok' | 'warning' | 'failed'
   Text: string
-  Next?: string | undefined
+  Next?: AdviceText | undefined
 }
 
 const maxNamed = 5
 
 export const ok = (Text: string): Result => ({ State: 'ok', Text })
-export const warning = (Text: string, Next?: string): Result => ({ State: 'warning', Text, Next })
-export const failed = (Text: string, Next?: string): Result => ({ State: 'failed', Text, Next })
+export const warning = (Text: string, Next?: AdviceText): Result => ({ State: 'warning', Text, Next })
+export const failed = (Text: string, Next?: AdviceText): Result => ({ State: 'failed', Text, Next })
 
-export function resultOf({ severity, text, advice }: Problem): Result {
-  return (severity === 'critical' ? failed : warning)(text, advice)
+export function resultOf({ severity, text, advice, commands }: Problem): Result {
+  return (severity === 'critical' ? failed : warning)(text, withCommands(advice, commands))
 }
 
 export function listedOnce(names: readonly string[]): string {

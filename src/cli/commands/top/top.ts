@@ -8,6 +8,7 @@ import { doing } from '../../../api-client/errors.ts'
 import { abortAfter } from '../../../lib/time/abort.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { isObject } from '../../../lib/shape.ts'
+import { withCommands } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { TrafficSummary } from '../../../mesh/records/traffic-summary.ts'
@@ -58,7 +59,7 @@ export async function completeSummary(client: AgentClient, query: Query, waitMs 
 
 async function printOnce({ client, flags, args, context, sameAgent }: AgentCall<Flags>): Promise<void> {
   const answer = await completeSummary(client, { name: args, limit: flags.limit })
-  for (const each of answer.summary.problems) each.advice = withFlags(each.advice, sameAgent)
+  for (const each of answer.summary.problems) each.advice = withFlags(withCommands(each.advice, each.commands), sameAgent)
   // `visible` escapes control characters in JSON syntax, so the output remains valid JSON.
   const lines =
     flags.format === 'json'

@@ -1,4 +1,5 @@
 /** Formats the report of `why` and its live test: a line for each step with its sources in brackets, and the next action last. */
+import { withCommands } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 import type { WhyEndpoint, WhyReport, WhyRule, WhyStep } from '../../../mesh/explain/why-report.ts'
@@ -21,7 +22,7 @@ export function reportText(report: WhyReport, sameAgent = ''): string {
     '',
     `${verdict}: ${text}`,
   ]
-  if (next) lines.push(`next: ${withFlags(next, sameAgent)}`)
+  if (next) lines.push(`next: ${withFlags(withCommands(next, report.commands), sameAgent)}`)
   return lines.join('\n')
 }
 

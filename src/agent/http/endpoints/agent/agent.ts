@@ -1,5 +1,6 @@
 /** /v1/agent: information about this agent. Responses contain no secrets. */
 import { arch, cpus, platform } from 'node:os'
+import { plainText } from '../../../../lib/text/advice.ts'
 import { badRequest } from '../../errors.ts'
 import { partitionMember } from './agent-service.ts'
 import { clientMember, Member, members, ownMember } from '../operator/members.ts'
@@ -169,7 +170,7 @@ async function problems({ agent }: Call): Promise<Reply> {
 }
 
 function hookProblems(failures: readonly HookFailure[]): AgentProblem[] {
-  return failures.map(hookProblem).map(({ text, advice }) => ({ Text: text, Advice: advice }))
+  return failures.map(hookProblem).map(({ text, advice }) => ({ Text: text, Advice: plainText(advice) }))
 }
 
 export const agentRoutes: Route[] = [

@@ -1,4 +1,5 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
+import { plainText } from '../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { diffed, differences } from '../../../../mesh/sharing/differences.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
@@ -56,7 +57,9 @@ export async function putShare(call: Call, request: Share): Promise<{ result: Sh
   result.Warnings.push(...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
-      result.Warnings.push(`this share has only the terms of this command: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`)
+      result.Warnings.push(
+        `this share has only the terms of this command: ${suspensionText(suspension)}; ${plainText(resumeAdvice(suspension))}`,
+      )
   const URLs = distinct(callers.map(each => each.peer)).flatMap(peer =>
     services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
   )
@@ -106,7 +109,7 @@ async function remove(call: Call): Promise<Reply> {
     Warnings: [...entryWarnings(call, revoked.changes), ...revoked.notes],
     Unmatched: revoked.unmatched,
   }
-  if (!dryRun) result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${resumeAdvice(each)}`))
+  if (!dryRun) result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${plainText(resumeAdvice(each))}`))
   const unaware = suspensions.length > 0 ? configEntries.unawareServers : []
   if (unaware.length > 0)
     result.Warnings.push(`the servers ${unaware.join(', ')} ignore this suspension while they lead: update them, or delete the resources`)

@@ -1,0 +1,51 @@
+// The CLI adds its connection flags to the commands that advice lists, and searches only a text without that list.
+import { execFileSync } from 'node:child_process'
+import { readFileSync } from 'node:fs'
+import t from 'tap'
+import { earlierCommand, withFlags } from '../../src/cli/with-flags.ts'
+import { advised, commandsIn, isthmus, plainText } from '../../src/lib/text/advice.ts'
+import { shellWord, shellWords } from '../../src/lib/text/shell-word.ts'
+
+const flags = ' --http-addr agent:1'
+
+await t.test('a command has its words, and quotes them in the text', async t => {
+  const advice = advised`To end it: ${isthmus`unshare ${'my app'} --with ${'*'}@east ${['--dry-run']} ${[]}`}.`
+  t.strictSame(commandsIn(advice), [['isthmus', 'unshare', 'my app', '--with', '*@east', '--dry-run']], 'the words')
+  t.equal(plainText(advice), "To end it: isthmus unshare 'my app' --with '*@east' --dry-run.", 'the text')
+})
+
+await t.test('stored flags are split into the words that they were made of', async t => {
+  const words = ['--path', "/it's a", '', '*']
+  t.strictSame(shellWords(words.map(shellWord).join(' ')), words)
+})
+
+await t.test('flags follow each listed command, and no other', async t => {
+  const advice = advised`See "${isthmus`share api`}", or run ${isthmus`share api --for 1h`}. There: isthmus share api.v2`
+  t.equal(
+    withFlags(advice, flags),
+    `See "isthmus share api${flags}", or run isthmus share api --for 1h${flags}. There: isthmus share api.v2`,
+  )
+})
+
+await t.test('a command keeps its own partition', async t => {
+  t.equal(withFlags(isthmus`gateway --partition shop`, `${flags} --partition bank`), `isthmus gateway --partition shop${flags}`)
+})
+
+await t.test('the text of an earlier release is searched', async t => {
+  t.equal(withFlags('To end it: isthmus unshare api', flags), `To end it: isthmus unshare${flags} api`)
+})
+
+const advising = ['src/agent/diagnostics', 'src/mesh/explain', 'src/mesh/records', 'src/kubernetes/adoption', ':!*/entry-with-source.ts']
+
+await t.test('advice writes its commands with the tag isthmus, so that the CLI needs no search for them', async t => {
+  const files = execFileSync('git', ['ls-files', ...advising], { encoding: 'utf8' }).match(/.*\.ts$/gm)!
+  const missed = files.flatMap(file =>
+    readFileSync(file, 'utf8')
+      .split('\n')
+      .filter(line => !/^\s*(?:\/[/*]|\*)/.test(line))
+      // An interpolation can be any name or subcommand.
+      .filter(line => ['share', 'read'].some(word => line.replaceAll('${', `${word} `).search(earlierCommand) >= 0))
+      .map(line => `${file}: ${line.trim()}`),
+  )
+  t.strictSame(missed, [], 'no command is plain text')
+})

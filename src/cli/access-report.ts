@@ -18,8 +18,8 @@ export function printAccess({ context, sameAgent }: Output, reports: readonly Ac
   for (const line of new Set(lines)) context.stderr.write(`${line}\n`)
 }
 
-export function printWarnings({ context, sameAgent }: Output, warnings: readonly string[] = []): void {
-  for (const text of warnings) context.stderr.write(`Warning: ${withFlags(visibleLines(text), sameAgent)}\n`)
+export function printWarnings({ context, sameAgent }: Output, warnings: readonly string[] = [], commands?: string[][]): void {
+  for (const text of warnings) context.stderr.write(`Warning: ${withFlags(withCommands(visibleLines(text), commands), sameAgent)}\n`)
 }
 
 export function printAccessHeaders(output: Output, headers: readonly string[]): void {

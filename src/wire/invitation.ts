@@ -41,9 +41,11 @@ export interface InviteResult {
   Access?: AccessReport | undefined
 }
 
-/** The response to POST /v1/peering/establish. Consul and earlier releases send neither field. */
+/** The response to POST /v1/peering/establish. Consul and earlier releases send none of these fields. */
 export interface EstablishResult {
   Warnings?: string[] | undefined
+  /** The words of the commands in `Warnings` (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
   /** The name under which the cluster is a peer already. While that peering exists, the new one carries no calls. */
   OtherName?: string | undefined
 }

@@ -44,6 +44,8 @@ export type ShareRequest = z.infer<typeof ShareRequest>
 /** The response to a PUT or DELETE. */
 export interface ShareResult extends Diffed {
   Warnings: string[]
+  /** The words of the commands in `Warnings` (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
   /** The services, callers and peers of a DELETE for which nothing was revoked. */
   Unmatched?: string[]
   /** After a DELETE: set if a caller that it names can still call. `Access.Open` says how. */
@@ -83,7 +85,8 @@ export interface ShareRow {
   ExpiredEarly?: boolean | undefined
   /** How to renew or extend the share. Absent if it has no expiry, or if the caller is denied. */
   Renewal?: string | undefined
-  /** The words of the commands in `Renewal` (lib/text/advice.ts). */
+  /** The words of the command with which `Renewal` ends, and of those in `Notes` (lib/text/advice.ts). */
+  Command?: string[] | undefined
   Commands?: string[][] | undefined
   /**
    * The allowed paths and methods in the form that PUT accepts; for an expired share, the ones that a renewal would allow. Absent if they

@@ -1,5 +1,5 @@
 /** Reports an agent whose DNS server finds no name, because its token is missing, refused or may read no service. */
-import { advised, commandsIn, isthmus, plainText } from '../../lib/text/advice.ts'
+import { adviceFields, advised, isthmus } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { AclSettings } from '../../mesh/acl/settings.ts'
@@ -20,7 +20,7 @@ export function dnsProblem(
   if (Text === undefined) return undefined
   const persistence = enableTokenPersistence ? '' : 'set acl.enable_token_persistence so that a token outlives a restart, and '
   const advice = advised`If nothing uses its DNS, set ports.dns to -1. Otherwise ${persistence}run: ${setToken}`
-  return { Text, Advice: plainText(advice), Commands: commandsIn(advice) }
+  return { Text, ...adviceFields(advice) }
 }
 
 function faultOf(found: Found, isAnonymous: boolean): string | undefined {

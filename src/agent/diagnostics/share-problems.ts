@@ -1,6 +1,6 @@
 /** Reports shares whose calls would fail, also while nobody calls, and those that expire or allow more than they state. */
 import { groupBy } from '../../lib/collections/group-by.ts'
-import { advised, isthmus, withCommands } from '../../lib/text/advice.ts'
+import { adviceOf, advised, isthmus, withCommands } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import type { WhyReport } from '../../mesh/explain/why-report.ts'
@@ -60,7 +60,7 @@ function* ofNotes({ Service, Notes = [], IsUnenforced }: ShareRow): Generator<Fi
 
 function* ofTerms(row: ShareRow, view: SharingView, nowMs: number): Generator<Finding> {
   const { Service, Caller, Peer, State, Access, ExpiresAt } = row
-  const renewal = row.Renewal && withCommands(row.Renewal, row.Commands)
+  const renewal = row.Renewal && adviceOf({ Advice: row.Renewal, Command: row.Command })
   const name = nameOfRow(row)
   const pair = [Service, '--with', `${Caller || 'SERVICE'}@${Peer}`]
   const [share, unshare] = [isthmus`share ${pair}`, isthmus`unshare ${pair}`]

@@ -4,6 +4,8 @@
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
 import { pipeline, type Readable } from 'node:stream'
 import { createGzip, gzip } from 'node:zlib'
+import { type AdviceText, commandsIn, plainText } from '../../lib/text/advice.ts'
+import { commandsHeader } from '../../lib/text/commands-header.ts'
 import { endAnswer } from '../../lib/net/whole-request.ts'
 import { nextSlice } from '../../lib/time/slices.ts'
 import type { Reading } from '../catalog/tables/tables.ts'
@@ -36,8 +38,15 @@ export function encodedJson(text: string, headers: Headers = {}): Reply {
 }
 
 /** Warns of settings that were stored and have no effect. */
-export function noteHeader(notes: readonly string[]): Headers {
-  return notes.length === 0 ? {} : { 'X-Isthmus-Note': notes.join('; ').replaceAll(/[^ -~]/g, '?') }
+export function noteHeader(notes: readonly AdviceText[]): Headers {
+  if (notes.length === 0) return {}
+  return {
+    'X-Isthmus-Note': notes
+      .map(plainText)
+      .join('; ')
+      .replaceAll(/[^ -~]/g, '?'),
+    ...commandsHeader(commandsIn(...notes)),
+  }
 }
 
 /** 200 without a body, as many of Consul's handlers reply. */

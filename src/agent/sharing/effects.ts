@@ -2,7 +2,7 @@
  * Reports the effect of committed changes on partners, for every writer: the HTTP API, Kubernetes resources and restores. It selects the
  * peers and names that a change can affect, and compares their access in time slices. Call it after the commit, so that it delays no change.
  */
-import { type Advice, advise } from '../../lib/text/advice.ts'
+import { type Advice, advise, plainText } from '../../lib/text/advice.ts'
 import { runInSlices } from '../../lib/time/slices.ts'
 import type { CommittedChange } from '../lib/actor.ts'
 import { namesLeadingTo } from '../catalog/entries/chains.ts'
@@ -161,7 +161,7 @@ async function compare(
   const notes: Advice[] = []
   const addNotes = (before: NameAccess, after: NameAccess) => {
     const all = after.caller.peer && present.mayRead(after.name) ? routeAdvice(after, present) : []
-    const known = all.length > 0 ? routeNotes(before, former) : []
+    const known = all.length > 0 ? routeNotes(before, former).map(plainText) : []
     notes.push(...all.filter(each => !known.includes(each.Advice)))
   }
   return { ...(await runInSlices(accessChanges(states, scope, present.mayRead, addNotes))), notes }

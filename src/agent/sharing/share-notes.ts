@@ -3,7 +3,7 @@ import { sourceAddressNotes } from '../catalog/source-address-notes.ts'
 import { Tables } from '../catalog/tables/tables.ts'
 import type { Shared } from './share-request.ts'
 import type { SharingView } from './sharing-view.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus, plainText } from '../../lib/text/advice.ts'
 import { callerText, ruleText } from '../../mesh/access/access-text.ts'
 import { routeNotes } from '../../mesh/access/route-notes.ts'
 import { inheritedSource } from '../../mesh/access/share.ts'
@@ -20,9 +20,9 @@ export function shareNotes(
   { services, callers, members, protocol }: Shared,
   view: SharingView,
   visible: Pick<Tables, 'connectInstances'>,
-): string[] {
+): AdviceText[] {
   const { tables } = view
-  const notes: string[] = []
+  const notes: AdviceText[] = []
   for (const service of services) {
     const overrides = callers.flatMap(each => [...overrideNotes(service, each, view)])
     notes.push(
@@ -43,13 +43,11 @@ export function shareNotes(
     const { guest, state } = tables.peering(peer).value ?? {}
     if (state === 'TERMINATED') notes.push(`${peer} has ended the peering, so it cannot call until it accepts a new invitation`)
     if (guest && name !== '*' && !guest.callers.some(each => each.name === name))
-      notes.push(
-        `the guest ${peer} has no caller ${name}; add it with: isthmus guest update ${peer} --caller ${shellWord(`${name}=@FILE`)}`,
-      )
+      notes.push(advised`the guest ${peer} has no caller ${name}; add it with: ${isthmus`guest update ${peer} --caller ${name}=@FILE`}`)
   }
   if (tables.gateways().value.length === 0)
-    notes.push('peers call through a mesh gateway, and none is registered; start one: isthmus gateway --address HOST:PORT')
-  return [...new Set(notes)]
+    notes.push(advised`peers call through a mesh gateway, and none is registered; start one: ${isthmus`gateway --address HOST:PORT`}`)
+  return [...new Map(notes.map(each => [plainText(each), each])).values()]
 }
 
 /** Names the wildcard shares from which first shares inherit terms. `entries` must be those from before the change. */

@@ -2,7 +2,7 @@
  * Lists shares with their effective access. There is a row for each intention of a peer's caller, and for each caller that reaches an
  * exported name through the intentions of a route's target. For a call, the most specific row applies.
  */
-import { plainText } from '../../lib/text/advice.ts'
+import { commandsIn, plainText } from '../../lib/text/advice.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { chainNames } from '../catalog/entries/chains.ts'
 import { Tables } from '../catalog/tables/tables.ts'
@@ -120,7 +120,7 @@ function effectiveColumns(access: NameAccess, view: SharingView): Partial<ShareR
     ...(unenforcedNotes(access, view).length > 0 && { IsUnenforced: true }),
     ...(isBlocked && { IsBlocked: true }),
     ...(Targets.length > 0 && { Targets }),
-    ...(Notes.length > 0 && { Notes }),
+    ...(Notes.length > 0 && { Notes: Notes.map(plainText), Commands: commandsIn(...Notes) }),
   }
 }
 
@@ -139,7 +139,7 @@ function storedColumns(entry: ServiceIntentions, source: IntentionSource): Parti
     ExpiresAt: expiryOf(source) ?? '',
     Limits: quotaText(source.limits),
     Renewal: renewal?.Advice,
-    Commands: renewal?.Command && [renewal.Command],
+    Command: renewal?.Command,
     ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
     Resource: isOfCommand(entry, item) ? undefined : resourcesOfItem(entry, item).map(kubectlName)[0],
     Paths: paths,

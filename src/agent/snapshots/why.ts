@@ -2,7 +2,7 @@
  * Collects what this agent knows about one call for the `why` command (mesh/explain): the snapshots of the proxies on its path, compiled as
  * the proxies do, with the registrations, entries and peers they came from. Read-only.
  */
-import { withCommands } from '../../lib/text/advice.ts'
+import { adviceOf } from '../../lib/text/advice.ts'
 import { encode } from '../../lib/shape.ts'
 import { membersOf } from '../../mesh/sharing/share-members.ts'
 import type { ConfigEntryKind } from '../../mesh/config/config-entry.ts'
@@ -200,8 +200,7 @@ function expiredShare({ tables }: SnapshotContext, service: string, caller: Peer
     const entry = intentions(source.destination)!
     const stored = sourcesFrom(entry, caller).find(each => each.name === source.name)!
     if (!hasExpired(stored)) return undefined
-    const { Advice, Command } = renewalAdvice(entry, stored, Date.now())
-    return { text: expiryText(entry, stored), next: withCommands(Advice, Command && [Command]) }
+    return { text: expiryText(entry, stored), next: adviceOf(renewalAdvice(entry, stored, Date.now())) }
   }
   const suspension = tables.suspensions().value.find(each => each.peer === caller.peer)
   return isSuspended(suspension, service) ? { text: suspensionText(suspension), next: resumeAdvice(suspension) } : undefined

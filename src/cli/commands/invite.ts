@@ -113,7 +113,7 @@ export async function accept(
     )
   const path = apiPath`/v1/peering/${name}`
   const body = { PeerName: name, PeeringToken: invitation.peeringToken }
-  const { Warnings, OtherName } = await client
+  const { Warnings, Commands, OtherName } = await client
     .json<EstablishResult>('POST', '/v1/peering/establish', { body })
     .catch(async (error: unknown) => {
       if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
@@ -121,7 +121,7 @@ export async function accept(
       client.accessHeaders.length = 0
       throw new UserError(explain(error, invitation), 1, { cause: error })
     })
-  printWarnings(call, Warnings)
+  printWarnings(call, Warnings, Commands)
   if (OtherName) return `The invitation is accepted, as a second name for ${OtherName}.\nNext: isthmus status ${name}`
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
     return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`

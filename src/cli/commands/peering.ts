@@ -197,7 +197,7 @@ function registerEstablish(peering: Command, context: CliContext): void {
       throw new UserError(`${first}; the token is incomplete: copy all of it, or generate a new one`, exitCode, { cause: error })
     })
     say(context, `Successfully established peering connection with ${name}`)
-    printWarnings(call, result.Warnings)
+    printWarnings(call, result.Warnings, result.Commands)
   })
     .option('--name <name>', 'name of the peering in this cluster')
     .option('--peering-token <token>', 'the token, @file, or - for standard input; other users can see arguments')

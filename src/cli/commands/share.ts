@@ -181,12 +181,12 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   const result = await (flags.app
     ? hostOperation<ShareResult>(call, '--app', method, appsPath, body)
     : doing(method === 'PUT' ? 'sharing' : 'unsharing', client.json<ShareResult>(method, sharesPath, { body: { Services, ...body } })))
-  const { Diff, Warnings } = result
+  const { Diff, Warnings, Commands } = result
   if (format === 'json') say(context, JSON.stringify(result))
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
   else if (method === 'PUT') say(context, 'Already shared on these terms. To see them: isthmus share. To discard them, add --replace.')
   if (format !== 'json') for (const url of result.URLs ?? []) say(context, `URL: ${url}`)
-  for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(warning, call.sameAgent)}\n`)
+  for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(withCommands(warning, Commands), call.sameAgent)}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (format !== 'json')
     for (const { Name, Node } of result.UnsharedApps ?? [])
@@ -253,7 +253,8 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
     ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
   ])
   for (const line of new Set(details)) say(context, line)
-  for (const note of new Set(rows.flatMap(row => row.Notes ?? []))) context.stderr.write(`Warning: ${withFlags(note, sameAgent)}\n`)
+  const notes = rows.flatMap(({ Notes = [], Commands }) => Notes.map(note => withFlags(withCommands(note, Commands), sameAgent)))
+  for (const note of new Set(notes)) context.stderr.write(`Warning: ${note}\n`)
   const early = rows.filter(row => row.ExpiredEarly)
   printNotes(
     context,

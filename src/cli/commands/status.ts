@@ -4,7 +4,7 @@ import type { AgentClient } from '../../api-client/client.ts'
 import { doing } from '../../api-client/errors.ts'
 import { groupBy } from '../../lib/collections/group-by.ts'
 import { compareText } from '../../lib/collections/order.ts'
-import { withCommands } from '../../lib/text/advice.ts'
+import { adviceOf } from '../../lib/text/advice.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -65,7 +65,7 @@ async function print({
   all.Problems.push(...(await hostProblems(client, context)))
   const status = name === undefined ? all : statusOfPartner(all, name)
   const problems = [...status.Problems, ...status.Partners.flatMap(each => each.Problems)]
-  for (const each of problems) each.Advice = withFlags(withCommands(each.Advice, each.Commands), sameAgent)
+  for (const each of problems) each.Advice = withFlags(adviceOf(each), sameAgent)
   const head = `${status.Name}: ${countText(status.Partners.length, 'partner')}, ${problemCounts(problems)}`
   if (flags.problems) status.Partners = status.Partners.filter(each => each.Problems.length > 0)
   const details = () => {

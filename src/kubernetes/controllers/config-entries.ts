@@ -3,6 +3,7 @@
  * last valid entry stays. An entry is deleted only when complete lists from the API server show that its resource is gone. `isthmus share`
  * and `isthmus import` also write some kinds of entry. In those, a resource owns only its own items, not the whole entry (entry-parts.ts).
  */
+import { plainText } from '../../lib/text/advice.ts'
 import { currentActor, refineActor } from '../../agent/lib/actor.ts'
 import { warningsForWrite } from '../../agent/http/endpoints/config/write-warnings.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
@@ -125,7 +126,7 @@ async function apply(
   else await writeWhole(scope, resourceKind, (await defined())!, keyOf(resource))
   hold()
   if (!entry) return notes
-  return [...warningsForWrite({ entry }, notesSource(scope)), ...entryNameNotes(scope, resource, entry), ...notes]
+  return [...warningsForWrite({ entry }, notesSource(scope)).map(plainText), ...entryNameNotes(scope, resource, entry), ...notes]
 }
 
 /** Returns the resource's config entry, or undefined for intentions without sources. Throws if the resource may not define that entry. */

@@ -2,6 +2,7 @@
  * Applies Share, Import and PeerPolicy resources. A share is an export plus an intention for a peer's caller. The config entries of a Share
  * are computed by the same function that `isthmus share` uses.
  */
+import { plainText } from '../../lib/text/advice.ts'
 import { putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -130,7 +131,7 @@ function notesOfShare(scope: Scope, resource: CustomResource): string[] {
   return [
     ...new Set([
       ...notes,
-      ...shareNotes(definition, sharingView(notesSource(scope)), scope.parts.tables),
+      ...shareNotes(definition, sharingView(notesSource(scope)), scope.parts.tables).map(plainText),
       ...nameNotes(
         scope,
         resource,

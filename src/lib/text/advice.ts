@@ -5,6 +5,8 @@ export interface Advice {
   Advice: string
   /** Set if the text ends with a command for the agent that was asked, so that a client can append flags such as --http-addr. */
   Command?: string[] | undefined
+  /** The words of any other commands for that agent, which can be anywhere in the text. */
+  Commands?: string[][] | undefined
 }
 
 export function commandLine(words: readonly string[]): string {
@@ -53,4 +55,18 @@ export function commandsIn(...texts: AdviceText[]): string[][] | undefined {
 /** Joins a plain text and its commands again, to pass them on. */
 export function withCommands(text: string, commands: string[][] | undefined): AdviceText {
   return commands ? { text, commands } : text
+}
+
+export function adviceFields(advice: AdviceText): Advice {
+  return typeof advice === 'string' ? { Advice: advice } : { Advice: advice.text, Commands: advice.commands }
+}
+
+export function adviceOf({ Advice, Command, Commands }: Advice): AdviceText {
+  return withCommands(Advice, Command ? [...(Commands ?? []), Command] : Commands)
+}
+
+/** Adds warnings to a response, which has one list for the commands of all of them. */
+export function addWarnings(response: { Warnings: string[]; Commands?: string[][] | undefined }, ...warnings: AdviceText[]): void {
+  response.Warnings.push(...warnings.map(plainText))
+  for (const command of commandsIn(...warnings) ?? []) (response.Commands ??= []).push(command)
 }

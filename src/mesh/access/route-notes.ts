@@ -1,5 +1,5 @@
 /** Finds where the routes of a name keep a share from meaning what it says: calls that fail, and terms that are not enforced. */
-import { type Advice, advise } from '../../lib/text/advice.ts'
+import { type Advice, adviceOf, type AdviceText, advise } from '../../lib/text/advice.ts'
 import { expiryMsOf, providersOf } from '../config/intention-entry.ts'
 import { quotaText } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
@@ -24,8 +24,8 @@ export function routeAdvice(access: NameAccess, context: NoteContext): Advice[] 
   return [...new Map(all.map(each => [each.Advice, each])).values()]
 }
 
-export function routeNotes(access: NameAccess, context: NoteContext): string[] {
-  return routeAdvice(access, context).map(each => each.Advice)
+export function routeNotes(access: NameAccess, context: NoteContext): AdviceText[] {
+  return routeAdvice(access, context).map(adviceOf)
 }
 
 /** Returns a note for each proxy that lets calls through although the called name's intention refuses them, now or after its expiry. */

@@ -5,7 +5,7 @@
  * Clients older than Consul 1.17 also drop `RateLimits`, but newer clients omit it to remove it. So `RateLimits` is kept only if the
  * written entry has a `ModifyIndex`, which shows that it was read first.
  */
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus, plainText } from '../../lib/text/advice.ts'
 import type { EntrySet } from './entry-set.ts'
 import { isExportedToPeer } from '../routing/exported.ts'
 import { nameKey } from '../names/service-name.ts'
@@ -100,15 +100,19 @@ export function restrictionNotes(stored: ConfigEntry | undefined, entry: ConfigE
  * Warns if a write renews an expired source whose export is gone. An expiry removes the export, and writing intentions, which needs other
  * permissions, does not restore it. `next` is the entry as it will be stored.
  */
-export function renewalNotes(stored: ConfigEntry | undefined, next: ConfigEntry, exports: () => ExportedServices | undefined): string[] {
+export function renewalNotes(
+  stored: ConfigEntry | undefined,
+  next: ConfigEntry,
+  exports: () => ExportedServices | undefined,
+): AdviceText[] {
   if (next.kind !== 'service-intentions' || next.name === '*') return []
   const expired = new Set(sourcesOf(stored).filter(hasExpired).map(callerOf))
   return next.sources
     .filter(each => each.peer && grantsAccess(each) && expired.has(callerOf(each)) && !isExportedToPeer(exports(), next.name, each.peer))
     .slice(0, maxNotes)
     .map(each => {
-      const command = `isthmus share ${shellWord(next.name)} --with ${shellWord(callerOf(each))}`
-      return `this renewal does not restore the export of ${next.name} to ${each.peer}; run: ${command}`
+      const command = isthmus`share ${next.name} --with ${callerOf(each)}`
+      return advised`this renewal does not restore the export of ${next.name} to ${each.peer!}; run: ${command}`
     })
 }
 
@@ -120,7 +124,7 @@ export function* restrictionWarnings(before: EntrySet, after: EntrySet): Iterabl
     if (next === stored) continue
     for (const text of [...restrictionChanges(stored, next), ...droppedFieldNotes(stored, next, { skipsLimits: true })])
       yield `${stored.kind}/${name}: ${text}`
-    if (next) yield* renewalNotes(stored, next, () => after.exports)
+    if (next) yield* renewalNotes(stored, next, () => after.exports).map(plainText)
   }
 }
 

@@ -9,6 +9,7 @@ import { inheritanceNotes, shareNotes } from '../../../src/agent/sharing/share-n
 import { callerOf } from '../../../src/agent/sharing/share-request.ts'
 import { shareRows } from '../../../src/agent/sharing/share-rows.ts'
 import { type SharingSource, sharingView } from '../../../src/agent/sharing/sharing-view.ts'
+import { plainText } from '../../../src/lib/text/advice.ts'
 import { comparisonLimits } from '../../../src/mesh/access/access-changes.ts'
 import { share } from '../../../src/mesh/access/share.ts'
 import { type ConfigEntryKind, configEntryKinds } from '../../../src/mesh/config/config-entry.ts'
@@ -35,7 +36,7 @@ async function open(t: Test) {
       const shared = { services: [service], callers: [callerOf(caller)], members: [] }
       const inherited = inheritanceNotes(shared, terms, changeView(tables))
       await configEntries.changeShares(each => share(each, shared.services, shared.callers, terms))
-      return [...inherited, ...shareNotes(shared, sharingView(source), tables)].join('\n')
+      return [...inherited, ...shareNotes(shared, sharingView(source), tables).map(plainText)].join('\n')
     },
     /** Replaces the whole entry, and resolves with the lines of the report. */
     write: async (kind: ConfigEntryKind, name: string, fields: object) => {

@@ -2,7 +2,7 @@
  * The checks of `isthmus check`: the problems that `isthmus status` shows, TLS handshakes with the gateways of peers, and the clock and the
  * store of this machine. Rules about the cluster belong in agent/diagnostics.
  */
-import { plainText, withCommands } from '../../../lib/text/advice.ts'
+import { adviceOf, plainText, withCommands } from '../../../lib/text/advice.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { messageOf } from '../../../lib/errors.ts'
@@ -106,7 +106,7 @@ function orElse(results: Result[], text: string): Result[] {
 /** Reports nothing for an agent of an earlier release, or if the token lacks `agent:read`. */
 async function agentWarnings(client: AgentClient): Promise<Result[]> {
   const problems = await client.json<AgentProblem[]>('GET', agentProblemsPath).catch(() => [])
-  return problems.map(({ Text, Advice, Commands }) => warning(Text, withCommands(Advice, Commands)))
+  return problems.map(each => warning(each.Text, adviceOf(each)))
 }
 
 /**

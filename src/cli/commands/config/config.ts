@@ -9,6 +9,8 @@ import { agentCommand, say, wholeNumber, type AgentCall } from '../../command.ts
 import { withFlags } from '../../with-flags.ts'
 import { readEntries } from './documents.ts'
 import type { CliContext } from '../../context.ts'
+import { withCommands } from '../../../lib/text/advice.ts'
+import { readCommandsHeader } from '../../../lib/text/commands-header.ts'
 import { field, parseDocument } from '../../../lib/text/document.ts'
 import { isMissing, KnownNames, printNotes } from '../../known-names.ts'
 import { warnOfDetached } from '../../detached-proxies.ts'
@@ -105,7 +107,7 @@ async function writeEntry(
   const before = (await storedRules(client, kind, name)) ?? []
   const answer = await doing(`writing config entry ${label}`, client.call('PUT', '/v1/config', { query: { cas }, body: entry }))
   if (client.parse(answer.body) !== true) throw new UserError(`Config entry not updated: ${label}`)
-  warnOf(answer, label, context, note => withFlags(note, sameAgent))
+  warnOf(answer, label, context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), sameAgent))
   say(context, `Config entry written: ${label}`)
   const after = await storedRules(client, kind, name)
   if (after !== undefined) printNotes(context, await writtenEntryNotes(label, before, after, known))

@@ -3,6 +3,7 @@
  * server, so it tests only calls that the changed entries can affect, and fewer of them.
  */
 import * as z from 'zod'
+import { plainText } from '../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../../mesh/config/config-entry.ts'
@@ -70,7 +71,9 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
   const found = await runInSlices(steps)
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
   // Pass no stored entry, because `restrictionWarnings` already compares the old and new restrictions and shows their values.
-  const warnings = write.flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered, caller })))
+  const warnings = write
+    .flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered, caller })))
+    .map(plainText)
   return json({
     Changed: found.changed.slice(0, limits.listed).map(each => ({
       Source: shown(each.call.source),

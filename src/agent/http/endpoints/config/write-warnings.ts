@@ -1,4 +1,5 @@
 /** The warnings for a write of a config entry. The API, `whatif` and the Kubernetes controller all get them here, so add a new group to `warningsForWrite`. */
+import type { AdviceText } from '../../../../lib/text/advice.ts'
 import { namePortAdvice } from '../../../../mesh/catalog/kubernetes.ts'
 import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
@@ -45,7 +46,7 @@ interface Write {
  * Returns all warnings for a write; call it before the write. For an entry that is already stored, it returns only the warnings that hold
  * as long as the entry exists.
  */
-export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly }: Write, source: Source): string[] {
+export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly }: Write, source: Source): AdviceText[] {
   const { tables, visible, datacenter } = source
   const partition = tables.partitionName
   const normal = normaliseConfigEntry(entry, partition)

@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { type HostPort, hostPort } from '../../../../lib/net/address.ts'
+import { addWarnings, advised, isthmus } from '../../../../lib/text/advice.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { hasMoved } from '../../../../mesh/access/share-app.ts'
 import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
@@ -57,8 +58,9 @@ const shareStep = clusterStep(
     Object.assign(result, joinedDiffs(diffed(ofApp), result))
     result.Warnings.push(...sourceAddressNotes(service, tables, [{ node: Node.parse({ node }), service: sidecar, checks: [] }]))
     for (const other of otherHosts(node, service, tables))
-      result.Warnings.push(
-        `${service} also runs on ${other}, which gets a part of the calls on the same terms; if the app has moved, run there: isthmus remove-app ${service}`,
+      addWarnings(
+        result,
+        advised`${service} also runs on ${other}, which gets a part of the calls on the same terms; if the app has moved, run there: ${isthmus`remove-app ${service}`}`,
       )
     if (before && (hasMoved({ service, app, before }) || formerProtocol !== defaults.protocol)) {
       const now = `${appTlsOf(proxy) ? 'https' : defaults.protocol} at ${hostPort(app.address, appPortOf(proxy)!)}`

@@ -1,4 +1,5 @@
 /** Tells the operator what a redeemed token means beyond the connection: inherited access, or a second name for one cluster. */
+import { type AdviceText, advised, isthmus } from '../../../../lib/text/advice.ts'
 import { listed } from '../../../../lib/text/listed.ts'
 import { exceptionsOf, importListsOf } from '../../../../mesh/authorization/imports.ts'
 import type { ImportedService } from '../../../../mesh/config/imported-services.ts'
@@ -9,19 +10,17 @@ import { sharingView } from '../../../sharing/sharing-view.ts'
 import { sharingSource, viewerOf } from '../../access/sharing.ts'
 import type { Call } from '../../route.ts'
 
-export function establishWarnings(call: Call, name: string, { takesOverName, otherName }: TokenIssuer): string[] {
-  const warnings: string[] = []
-  if (takesOverName)
+export function establishWarnings(call: Call, name: string, { takesOverName, otherName }: TokenIssuer): AdviceText[] {
+  const warnings: AdviceText[] = []
+  if (takesOverName) {
+    const access = [...inheritedShares(call, name), ...inheritedImports(call, name)].map(line => `  ${line}\n`).join('')
     warnings.push(
-      [
-        `The name ${name} has belonged to another cluster, and the new one inherits its access:`,
-        ...[...inheritedShares(call, name), ...inheritedImports(call, name)].map(line => `  ${line}`),
-        `If the token was not meant for this name, run: isthmus peering delete --name ${name}`,
-      ].join('\n'),
+      advised`The name ${name} has belonged to another cluster, and the new one inherits its access:\n${access}If the token was not meant for this name, run: ${isthmus`peering delete --name ${name}`}`,
     )
+  }
   if (otherName)
     warnings.push(
-      `This cluster is your peer ${otherName} already, so ${name} carries no calls yet. To keep the name ${otherName}, delete ${name}, and renew ${otherName} with a new token. To keep ${name} instead: isthmus peering delete --name ${otherName}`,
+      advised`This cluster is your peer ${otherName} already, so ${name} carries no calls yet. To keep the name ${otherName}, delete ${name}, and renew ${otherName} with a new token. To keep ${name} instead: ${isthmus`peering delete --name ${otherName}`}`,
     )
   return warnings
 }

@@ -3,7 +3,7 @@
  * certificate files that the settings name, and it describes them in its traffic reports.
  */
 import { setTimeout as delay } from 'node:timers/promises'
-import { commandsIn, plainText } from '../../../../lib/text/advice.ts'
+import { adviceFields } from '../../../../lib/text/advice.ts'
 import type { WhyScene } from '../../../../mesh/explain/why-scene.ts'
 import type { SettingsConfirmation } from '../../../../wire/guests.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
@@ -42,7 +42,7 @@ export async function confirmSettings(call: Call): Promise<Reply> {
   }))
   return json({
     Access: reportOf(confirmed - silent.length, [...unconfirmed, ...silent], []),
-    Problems: files.problems.map(({ text, advice }) => ({ Text: text, Advice: plainText(advice), Commands: commandsIn(advice) })),
+    Problems: files.problems.map(({ text, advice }) => ({ Text: text, ...adviceFields(advice) })),
   } satisfies SettingsConfirmation)
 }
 

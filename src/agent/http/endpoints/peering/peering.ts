@@ -1,5 +1,6 @@
 /** /v1/peering(s): generates and redeems peering tokens, and lists peerings. No other response contains secrets. */
 import * as z from 'zod'
+import { commandsIn, plainText } from '../../../../lib/text/advice.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { Peering } from '../../../../mesh/peering/peering.ts'
@@ -65,7 +66,11 @@ async function establish(call: Call): Promise<Reply> {
     meta: request.meta ?? undefined,
   })
   const warnings = establishWarnings(call, request.peerName, issuer)
-  return json({ Warnings: warnings.length > 0 ? warnings : undefined, OtherName: issuer.otherName } satisfies EstablishResult)
+  return json({
+    Warnings: warnings.length > 0 ? warnings.map(plainText) : undefined,
+    Commands: commandsIn(...warnings),
+    OtherName: issuer.otherName,
+  } satisfies EstablishResult)
 }
 
 async function read(call: Call): Promise<Reply> {

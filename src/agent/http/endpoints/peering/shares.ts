@@ -1,5 +1,5 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
-import { plainText } from '../../../../lib/text/advice.ts'
+import { addWarnings, advised } from '../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { diffed, differences } from '../../../../mesh/sharing/differences.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
@@ -41,7 +41,7 @@ export async function putShare(call: Call, request: Share): Promise<{ result: Sh
   const { dryRun, hosted } = request
   const shared = await shareServices(request, sharingParts(call), permitOf(call))
   const { services, callers, changes } = shared
-  const result = {
+  const result: ShareResult = {
     ...diffed(shared.differences),
     Warnings: entryWarnings(call, changes),
     ...(shared.replacesTerms && { ReplacesTerms: true }),
@@ -53,12 +53,13 @@ export async function putShare(call: Call, request: Share): Promise<{ result: Sh
     await sourceWithProxies(call, services),
     (kind, name) => (dryRun && written.get(kind, name)) || stored(kind, name),
   )
-  result.Warnings.push(...shared.notes, ...shareNotes(shared, view, call.agent.tables))
+  addWarnings(result, ...shared.notes, ...shareNotes(shared, view, call.agent.tables))
   result.Warnings.push(...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
-      result.Warnings.push(
-        `this share has only the terms of this command: ${suspensionText(suspension)}; ${plainText(resumeAdvice(suspension))}`,
+      addWarnings(
+        result,
+        advised`this share has only the terms of this command: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`,
       )
   const URLs = distinct(callers.map(each => each.peer)).flatMap(peer =>
     services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
@@ -109,7 +110,7 @@ async function remove(call: Call): Promise<Reply> {
     Warnings: [...entryWarnings(call, revoked.changes), ...revoked.notes],
     Unmatched: revoked.unmatched,
   }
-  if (!dryRun) result.Warnings.push(...suspensions.map(each => `${suspensionText(each)}; ${plainText(resumeAdvice(each))}`))
+  if (!dryRun) addWarnings(result, ...suspensions.map(each => advised`${suspensionText(each)}; ${resumeAdvice(each)}`))
   const unaware = suspensions.length > 0 ? configEntries.unawareServers : []
   if (unaware.length > 0)
     result.Warnings.push(`the servers ${unaware.join(', ')} ignore this suspension while they lead: update them, or delete the resources`)

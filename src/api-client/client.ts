@@ -7,6 +7,7 @@ import { unescape } from 'node:querystring'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { messageOf, errorDetailHeader, readErrorHeaders } from '../lib/errors.ts'
 import { readLimited } from '../lib/net/read-limited.ts'
+import { adviceOf } from '../lib/text/advice.ts'
 import { visible } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
@@ -184,13 +185,14 @@ export class AgentClient {
     if (this.partition !== undefined && refusesPartitions(answer))
       return new UserError(`${this.#target.shown} has no admin partitions; upgrade it, or leave out --partition and CONSUL_PARTITION`)
     const body = answer.body.toString().trim()
-    const { reason: sent, command } = readErrorHeaders(answer.headers)
+    const { reason: sent, command, commands } = readErrorHeaders(answer.headers)
     const detail = answer.headers[errorDetailHeader.toLowerCase()]?.toString()
     const reason = failureCode(sent, body)
     const next = !this.hasToken && reason === 'token-required' ? `\nTo give a token, ${giveToken}.` : ''
     // Scripts look for Consul's wording only in the errors of Consul's routes.
     const text = sent && path.startsWith('/v1/isthmus/') ? body : `Unexpected response code: ${answer.status} (${body})`
-    return new AnswerError(text + next, answer.status, body, { reason, command, detail: detail && visible(unescape(detail)) })
+    const message = adviceOf({ Advice: text + next, Command: command, Commands: commands })
+    return new AnswerError(message, answer.status, body, { reason, command, detail: detail && visible(unescape(detail)) })
   }
 
   /** If `write` is given, it receives the body of a successful response, and the body is not returned. */

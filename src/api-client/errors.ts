@@ -1,5 +1,6 @@
 /** The errors of a command that cannot talk to an agent. Each starts with Go's wording, which scripts look for, and ends with the next step. */
 import type { PeerCertificate } from 'node:tls'
+import type { AdviceText } from '../lib/text/advice.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import { withNextStep, type FailureCode } from './next-steps.ts'
@@ -137,7 +138,7 @@ export class AnswerError extends UserError {
   readonly command: string[] | undefined
 
   constructor(
-    message: string,
+    message: AdviceText,
     status: number,
     body?: string,
     { reason, detail, command }: Partial<Pick<AnswerError, 'reason' | 'detail' | 'command'>> = {},

@@ -1,4 +1,5 @@
 /** Advice for API errors that must have Consul's text, which gives none. The command line prints the advice on a separate line. */
+import { type AdviceText, advised, isthmus, plainText } from '../lib/text/advice.ts'
 import type { ErrorReason } from '../lib/errors.ts'
 
 /** The validators of config entries return only Consul's text, so their errors have no reason on the wire. */
@@ -27,30 +28,34 @@ export function failureCode(sent: string | undefined, text: string): string | un
   return generalCodes.has(sent) ? (consulTexts.find(([, pattern]) => pattern.test(text))?.[0] ?? sent) : sent
 }
 
-const steps = new Map<string | undefined, string>([
+const steps = new Map<string | undefined, AdviceText>([
   [
     'node-missing',
     "a session belongs to the node of the agent, which is not in this partition's catalog; ask a client agent of the partition",
   ],
   [
     'duplicate-source',
-    'this intention exists; "isthmus intention create --replace" changes it, and also removes its rules for paths, if it has any',
+    advised`this intention exists; "${isthmus`intention create --replace`}" changes it, and also removes its rules for paths, if it has any`,
   ],
   [
     'needs-http',
-    `set the protocol first: echo '{"Kind": "service-defaults", "Name": "SERVICE", "Protocol": "http"}' | isthmus config write -`,
+    advised`set the protocol first: echo '{"Kind": "service-defaults", "Name": "SERVICE", "Protocol": "http"}' | ${isthmus`config write -`}`,
   ],
   ['app-needs-http', '--replace discards the paths and methods of the callers that you name'],
   ['kind-missing', 'a config entry needs Kind and Name; a file with a service is for "isthmus services register"'],
   ['malformed-token', 'give the output of "isthmus peering generate-token" in the other cluster, or @FILE for a file that has it'],
-  ['no-gateway', 'start "isthmus gateway --address HOST:PORT" first'],
-] satisfies [FailureCode, string][])
+  ['no-gateway', advised`start "${isthmus`gateway --address HOST:PORT`}" first`],
+] satisfies [FailureCode, AdviceText][])
 
 /** Advice for one case of a code, which Consul's fixed text identifies. */
-const narrowerSteps: readonly [FailureCode, text: RegExp, step: string][] = [
+const narrowerSteps: readonly [FailureCode, text: RegExp, step: AdviceText][] = [
   // A longer message names the cause itself.
   ['no-leader', /No cluster leader\)?$/, 'the cluster has no leader, usually because etcd is unavailable; check the server logs'],
-  ['token-required', /'service:write'/, 'create a token for the service with "isthmus acl token create --service-identity NAME"'],
+  [
+    'token-required',
+    /'service:write'/,
+    advised`create a token for the service with "${isthmus`acl token create --service-identity NAME`}"`,
+  ],
   [
     'malformed-token',
     /server name value is empty/,
@@ -58,7 +63,7 @@ const narrowerSteps: readonly [FailureCode, text: RegExp, step: string][] = [
   ],
 ]
 
-export function withNextStep(message: string, code = failureCode(undefined, message)): string {
+export function withNextStep(message: string, code = failureCode(undefined, message)): AdviceText {
   const next = narrowerSteps.find(([each, text]) => each === code && text.test(message))?.[2] ?? steps.get(code)
-  return next === undefined || message.endsWith(next) ? message : `${message}\nnext: ${next}`
+  return next === undefined || message.endsWith(plainText(next)) ? message : advised`${message}\nnext: ${next}`
 }

@@ -6,7 +6,7 @@ import { hostOfUrl } from '../lib/net/address.ts'
 import { isOwnAddress } from '../lib/net/own-addresses.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { AgentCall } from './command.ts'
-import { withFlags } from './with-flags.ts'
+import { errorWithFlags } from './with-flags.ts'
 
 export function isAgentHere({ address }: AgentClient): boolean {
   return address.startsWith('unix:') || isOwnAddress(hostOfUrl(address))
@@ -34,8 +34,6 @@ export async function hostOperation<Result>(
       throw new UserError(
         `${flag} needs an agent of this release. Restart the agent with it; on a host of "isthmus up", repeat that command.`,
       )
-    throw new UserError(withFlags(withNextStep(error.message, error.reason), sameAgent), 1, {
-      cause: error,
-    })
+    throw errorWithFlags(new UserError(withNextStep(error.message, error.reason), 1, { cause: error }), sameAgent)
   }
 }

@@ -1,5 +1,6 @@
 /** Adds connection flags such as --http-addr to the `isthmus` commands in a message, so that the user can paste and run them. */
 import { type AdviceText, commandLine } from '../lib/text/advice.ts'
+import { UserError } from '../lib/user-error.ts'
 
 /** The commands that earlier releases advise for the same agent. Others, such as `check`, are advised for other clusters and hosts. */
 const earlierCommands = [
@@ -26,4 +27,12 @@ export function withFlags(advice: AdviceText, flags: string): string {
     rest = rest.slice(found?.line.length ?? 1)
   }
   return result
+}
+
+/** Adds `flags` to the message of a `UserError`, which may quote the messages of its causes. Returns the error. */
+export function errorWithFlags(error: unknown, flags: string): unknown {
+  const commands: string[][] = []
+  for (let each = error; each instanceof UserError; each = each.cause) commands.push(...(each.commands ?? []))
+  if (error instanceof UserError) error.message = withFlags(commands.length > 0 ? { text: error.message, commands } : error.message, flags)
+  return error
 }

@@ -2,6 +2,8 @@
  * Errors with a code. The message says what is wrong and what the operator can do next. HTTP, gRPC, DNS and CLI each have one function that
  * turns a code into a reply; no other code chooses a status.
  */
+import { type AdviceText, commandsIn, plainText } from './text/advice.ts'
+import { readCommandsHeader } from './text/commands-header.ts'
 
 /**
  * All codes of expected failures. `bad-request` means a malformed call; `invalid` means a well-formed call with values that make no sense.
@@ -41,10 +43,16 @@ export const errorHeader = 'X-Isthmus-Error'
 export const errorDetailHeader = 'X-Isthmus-Error-Detail'
 export const errorCommandHeader = 'X-Isthmus-Error-Command'
 
-/** Returns the reason and the command of a failed response, to pass them on. The words are percent-encoded, and separated by spaces. */
-export function readErrorHeaders(headers: Record<string, string | string[] | undefined>): Pick<MeshError, 'reason' | 'command'> {
+/** Returns the reason and the commands of a failed response, to pass them on. The words are percent-encoded, and separated by spaces. */
+export function readErrorHeaders(
+  headers: Record<string, string | string[] | undefined>,
+): Pick<MeshError, 'reason' | 'command' | 'commands'> {
   const [reason, command] = [errorHeader, errorCommandHeader].map(name => headers[name.toLowerCase()]?.toString())
-  return { reason: reason as ErrorReason | undefined, command: command?.split(' ').map(decodeURIComponent) }
+  return {
+    reason: reason as ErrorReason | undefined,
+    command: command?.split(' ').map(decodeURIComponent),
+    commands: readCommandsHeader(headers),
+  }
 }
 
 /** An expected failure. The message names the thing and ends with the next step. It never contains a secret. */
@@ -57,13 +65,21 @@ export class MeshError extends Error {
   declare readonly detail?: string
   /** The words of the command with which the message ends (lib/text/advice.ts). */
   declare readonly command?: string[]
+  /** The words of any other commands in the message. */
+  declare readonly commands?: string[][]
 
-  constructor(code: ErrorCode, message: string, options?: ErrorOptions & Pick<MeshError, 'reason' | 'detail' | 'command'>) {
-    super(message, options)
+  constructor(
+    code: ErrorCode,
+    message: AdviceText,
+    options?: ErrorOptions & Pick<MeshError, 'reason' | 'detail' | 'command' | 'commands'>,
+  ) {
+    super(plainText(message), options)
     this.code = code
     if (options?.reason) this.reason = options.reason
     if (options?.detail) this.detail = options.detail
     if (options?.command) this.command = options.command
+    const commands = options?.commands ?? commandsIn(message)
+    if (commands) this.commands = commands
   }
 }
 

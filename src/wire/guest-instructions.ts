@@ -2,6 +2,7 @@
 import { isIP } from 'node:net'
 import { MeshError } from '../lib/errors.ts'
 import { splitHostPort } from '../lib/net/address.ts'
+import { advised, isthmus } from '../lib/text/advice.ts'
 import { visible } from '../lib/text/escaped-text.ts'
 import { shellWord } from '../lib/text/shell-word.ts'
 import { certificateBlocks } from '../lib/tls/pem.ts'
@@ -18,7 +19,7 @@ export function guestInstructions(name: string, settings: GuestList, rows: reado
   if (!guestNamePattern.test(name))
     throw new MeshError('bad-request', `${name} is not a name for a guest: use up to 40 of a-z, 0-9 and single hyphens`)
   if (settings.Domain === '')
-    throw new MeshError('bad-request', 'Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN')
+    throw new MeshError('bad-request', advised`Guests have no domain yet. Set it with: ${isthmus`guest configure --domain DOMAIN`}`)
   const guest = settings.Guests.find(each => each.Name === name)
   const caller = guest?.Callers[0]?.Name ?? 'client'
   const caFile = !settings.Certificate && `${settings.Domain}-ca.pem`

@@ -1,6 +1,7 @@
 // Usual mistakes of a first day end with what to do.
 import t from 'tap'
 import { withNextStep } from '../../src/api-client/next-steps.ts'
+import { plainText } from '../../src/lib/text/advice.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from '../cli/harness.ts'
 
@@ -47,6 +48,6 @@ void t.test('a missing gateway, a token of the wrong kind and a missing service 
     ['peering token server name value is empty', 'a join token; run "isthmus peering generate-token"'],
     [`Permission denied: anonymous token lacks permission 'service:write' on "api"`, '--service-identity'],
   ] as const)
-    t.match(withNextStep(error).split('\nnext: '), [error, command])
+    t.match(plainText(withNextStep(error)).split('\nnext: '), [error, command])
   t.end()
 })

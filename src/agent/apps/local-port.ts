@@ -5,7 +5,7 @@ import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { hostPort, isLoopbackHost, splitHostPort } from '../../lib/net/address.ts'
 import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
-import { shellWord } from '../../lib/text/shell-word.ts'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { allowedOrigins, appPortOf, portLine, portTarget, twinAddress } from '../../mesh/catalog/managed-service.ts'
 import { Upstream } from '../../mesh/catalog/service.ts'
 import { allowedOriginsKey, autoPorts, bothLoopbacksKey, holdPortKey, hostService } from '../../mesh/catalog/single-host.ts'
@@ -14,7 +14,7 @@ import { nameKey } from '../../mesh/names/service-name.ts'
 import type { PortRequest } from '../../wire/apps.ts'
 import type { ManagedServices } from './managed-services.ts'
 
-const refusal = (text: string) => new MeshError('bad-request', text)
+const refusal = (text: AdviceText) => new MeshError('bad-request', text)
 
 export const isAutoPort = (listen: string) => /(?:^|:)auto$/.test(listen)
 
@@ -56,7 +56,7 @@ export async function demandFreePort(port: Upstream, managed: ManagedServices): 
   const holder = held.find(each => portTarget(each) !== portTarget(port) && addressesOf(each).some(clashes))
   if (holder)
     throw refusal(
-      `${portLine(holder)} already. Choose another port for --listen, or first run: isthmus unimport ${shellWord(portTarget(holder))}`,
+      advised`${portLine(holder)} already. Choose another port for --listen, or first run: ${isthmus`unimport ${portTarget(holder)}`}`,
     )
   const own = held.flatMap(addressesOf)
   const others = (await listeningAddresses(number)).filter(each => !own.some(address => isSameAddress(address, each)))

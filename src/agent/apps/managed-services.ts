@@ -1,4 +1,5 @@
 /** The registrations of this host's apps and imported ports. README.md explains the order of the writes. */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { listeningPorts } from '../../lib/dial/listeners.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Clock } from '../../lib/clock.ts'
@@ -188,7 +189,7 @@ export class ManagedServices {
     if (await this.#waitFor(isListening, signal, readyMs)) return
     throw new MeshError(
       'conflict',
-      `The sidecar of ${name} has not become ready, so nothing was changed. It needs "isthmus up" or "isthmus sidecar --all" on the agent's host. If that runs, its log has the cause (journalctl -u isthmus-sidecars).`,
+      advised`The sidecar of ${name} has not become ready, so nothing was changed. It needs "isthmus up" or "${isthmus`sidecar --all`}" on the agent's host. If that runs, its log has the cause (journalctl -u isthmus-sidecars).`,
     )
   }
 

@@ -5,6 +5,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import type * as z from 'zod'
 import { MeshError } from '../../lib/errors.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { tryParseJson } from '../../lib/text/try-parse-json.ts'
 import { ProxyConfig } from '../../mesh/catalog/service.ts'
 import { isSameName, sidecarId } from '../../mesh/names/service-name.ts'
@@ -99,6 +100,6 @@ export async function demandCurrentSidecar(
   if (own.length === 0 || own.some(each => each.capabilities?.includes(needed))) return
   throw new MeshError(
     'conflict',
-    `The sidecar of ${service} is an Envoy or runs an earlier release, which ${consequence}. Nothing was changed. Restart "isthmus sidecar --all" with this release, or repeat "isthmus up".`,
+    advised`The sidecar of ${service} is an Envoy or runs an earlier release, which ${consequence}. Nothing was changed. Restart "${isthmus`sidecar --all`}" with this release, or repeat "isthmus up".`,
   )
 }

@@ -1,4 +1,6 @@
 /** Turns errors into HTTP status and body, for all endpoints. Bodies are plain text without internal details. */
+import type { AdviceText } from '../../lib/text/advice.ts'
+import { commandsHeader } from '../../lib/text/commands-header.ts'
 import { type ErrorCode, MeshError, errorCommandHeader, errorDetailHeader, errorHeader } from '../../lib/errors.ts'
 
 /** Consul answers most invalid requests with 500, and clients match the body: do not change these to 400. */
@@ -30,16 +32,17 @@ export function errorReply(error: unknown): ErrorReply {
 /** The headers that let a client branch on an error without parsing its body. */
 export function errorHeaders(error: unknown): Record<string, string> {
   if (!(error instanceof MeshError)) return { [errorHeader]: 'internal' }
-  const { code, reason = code, detail, command } = error
+  const { code, reason = code, detail, command, commands } = error
   // The conversion replaces lone surrogates, which cannot be encoded.
   const encoded = (text: string) => encodeURIComponent(Buffer.from(text).toString('utf8', 0, 1000))
   return {
     [errorHeader]: reason,
     ...(detail && { [errorDetailHeader]: encoded(detail) }),
     ...(command && { [errorCommandHeader]: command.map(encoded).join(' ') }),
+    ...commandsHeader(commands),
   }
 }
 
-export function badRequest(message: string): MeshError {
+export function badRequest(message: AdviceText): MeshError {
   return new MeshError('bad-request', message)
 }

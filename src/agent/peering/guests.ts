@@ -2,6 +2,7 @@
  * Stores guests: partners that call with client certificates and have no peering stream. A guest is stored as a peering without secrets.
  * Its trust bundle has no roots, so no sidecar accepts a direct connection from it.
  */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { guestNamePattern, guestTrustDomain } from '../../mesh/names/guest-names.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
@@ -32,7 +33,8 @@ export async function putGuest({ created, guest, cas, nowMs }: GuestWrite, recor
   const change = (current: StoredPeering | undefined): StoredPeering => {
     if (current && !current.guest) throw new MeshError('conflict', `${name} is the name of a peer; choose another name for the guest`)
     if (current?.state === 'DELETING') throw new MeshError('conflict', `the guest ${name} is being deleted; try again`)
-    if (cas === 0 && current) throw new MeshError('conflict', `the guest ${name} exists; change it with: isthmus guest update ${name}`)
+    if (cas === 0 && current)
+      throw new MeshError('conflict', advised`the guest ${name} exists; change it with: ${isthmus`guest update ${name}`}`)
     if (cas && cas !== current?.modifyIndex) throw new MeshError('conflict', `the guest ${name} was changed in the meantime; try again`)
     return { ...(current ?? created), guest: { ...current?.guest, ...checkedGuest(guest, current?.guest, nowMs) } }
   }
@@ -41,7 +43,7 @@ export async function putGuest({ created, guest, cas, nowMs }: GuestWrite, recor
 
 export async function markConverting(name: string, records: PeeringRecords): Promise<void> {
   await records.update(name, current => {
-    if (!current?.guest) throw new MeshError('not-found', `there is no guest ${name}; "isthmus guest list" shows the names`)
+    if (!current?.guest) throw new MeshError('not-found', advised`there is no guest ${name}; "${isthmus`guest list`}" shows the names`)
     return { ...current, guest: { ...current.guest, isConverting: true } }
   })
 }
@@ -51,6 +53,6 @@ export function refuseGuest(peering: StoredPeering | undefined): void {
   if (peering?.guest)
     throw new MeshError(
       'invalid',
-      `${peering.name} is a guest; choose another name, or make it a peer: isthmus guest convert ${peering.name}`,
+      advised`${peering.name} is a guest; choose another name, or make it a peer: ${isthmus`guest convert ${peering.name}`}`,
     )
 }

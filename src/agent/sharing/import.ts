@@ -1,6 +1,6 @@
 /** The operation `import`: lets local services call a peer's, gives them host names and origins, or ends exceptions. */
 import { MeshError } from '../../lib/errors.ts'
-import { plainText } from '../../lib/text/advice.ts'
+import { type AdviceText, advised, commandsIn, isthmus, plainText, withCommands } from '../../lib/text/advice.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
 import { listed } from '../../lib/text/listed.ts'
 import {
@@ -58,7 +58,7 @@ export interface Imported extends ImportOutcome {
 
 type Entries = readonly ImportedServices[]
 
-const refusal = (text: string) => new MeshError('bad-request', `Nothing was changed: ${text}`)
+const refusal = (text: AdviceText) => new MeshError('bad-request', advised`Nothing was changed: ${text}`)
 
 /** Each peer has one transaction, after the whole request has been checked. `review` may throw to refuse a transaction. */
 export async function importServices(
@@ -135,10 +135,11 @@ function refuseCuttingOff(peer: string, tables: Tables): void {
     row => row.Caller !== hostService && row.Consent !== 'refused' && !row.IsFromAllPeers && isShared(row),
   )
   if (losing.length === 0) return
-  const commands = losing.map(row => `  ${visible(plainText(importCommand(row.Caller, { service: row.Service, peer })))}\n`)
+  const commands = losing.map(row => importCommand(row.Caller, { service: row.Service, peer }))
+  const lines = withCommands(commands.map(each => `  ${visible(plainText(each))}\n`).join(''), commandsIn(...commands))
   const forAll = losing.some(row => row.Consent === 'wildcard') ? "Or repeat your imports from '*' with --all-peers.\n" : ''
   throw refusal(
-    `other services may call ${peer} now, and the first import would cut them off. To keep their calls, first run:\n${commands.join('')}${forAll}If only this port is to call ${peer}, add: --for ${hostService}`,
+    advised`other services may call ${peer} now, and the first import would cut them off. To keep their calls, first run:\n${lines}${forAll}If only this port is to call ${peer}, add: --for ${hostService}`,
   )
 }
 
@@ -157,10 +158,10 @@ function demandExcepted(entries: Entries, target: ImportTarget): void {
   const { peer, services } = target
   const exceptions = exceptionsOf(entries, peer)
   const wider = exceptions.find(each => !endsException(target, each) && services.some(name => coversService(each.name, name)))
-  if (wider) throw refusal(`the exception is for ${wider.name}@${peer}. To end it: ${plainText(reopenCommand(wider))}`)
+  if (wider) throw refusal(advised`the exception is for ${wider.name}@${peer}. To end it: ${reopenCommand(wider)}`)
   if (!exceptions.some(each => endsException(target, each)) && coveringImports(importsByName(entries)('*'), services).length === 0)
     throw refusal(
-      `${services.join(', ')} is not imported from all peers. To import it: isthmus import 'SERVICE@*' --for CALLER --all-peers`,
+      advised`${services.join(', ')} is not imported from all peers. To import it: ${isthmus`import SERVICE@* --for CALLER --all-peers`}`,
     )
 }
 

@@ -1,4 +1,5 @@
 /** The operation `share`: exports services to peers and allows their callers, in one transaction. */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { share } from '../../mesh/access/share.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
@@ -50,7 +51,7 @@ export async function shareServices(
   let notes: string[] = []
   const review = (next: ShareEntry[], entries: ShareEntries) => {
     if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(entries.intentions(service), caller))))
-      throw new MeshError('bad-request', 'the share has ended, so nothing was changed; "isthmus share" lists the active ones')
+      throw new MeshError('bad-request', advised`the share has ended, so nothing was changed; "${isthmus`share`}" lists the active ones`)
     notes = inheritanceNotes(shared, terms, entries)
     return permit(next)
   }

@@ -29,7 +29,7 @@ import { warnOfDetached } from '../detached-proxies.ts'
 import { hostOperation } from '../host-operation.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
-import { withFlags } from '../with-flags.ts'
+import { errorWithFlags, withFlags } from '../with-flags.ts'
 import { type AppFlags, appFields, registerRemoveApp, suggestedPort } from './share-app.ts'
 import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
@@ -85,8 +85,7 @@ export function registerShare(program: Command, context: CliContext): void {
       const { message = '', command } = responseOf(error) ?? {}
       // Without --app, the advised command would renew the share at the app's former address.
       if (app && command) throw new UserError(withRepetition(message, command))
-      if (!app && error instanceof UserError) error.message = withFlags(withCommands(error.message, command && [command]), call.sameAgent)
-      throw error
+      throw app ? error : errorWithFlags(error, call.sameAgent)
     })
     const known = new KnownNames(call.client)
     printNotes(context, [

@@ -3,6 +3,7 @@
  * client certificate). The agent validates the result.
  */
 import { X509Certificate } from 'node:crypto'
+import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
@@ -31,7 +32,8 @@ export async function editedCredentials(
   const removed = new Set((await Promise.all((flags.remove ?? []).map(each => credentialsIn(each, guest, context)))).flat())
   const kept = (certificates: GuestCertificate[]) => certificates.filter(each => !removed.has(each.Fingerprint)).map(each => each.PEM)
   const unknown = flags.removeCaller?.find(name => !guest.Callers.some(each => each.Name === name))
-  if (unknown !== undefined) throw new UserError(`There is no caller ${unknown}, so nothing was changed; "isthmus guest read" lists them`)
+  if (unknown !== undefined)
+    throw new UserError(advised`There is no caller ${unknown}, so nothing was changed; "${isthmus`guest read`}" lists them`)
   const Callers = guest.Callers.filter(each => !flags.removeCaller?.includes(each.Name)).map(each => ({
     Name: each.Name,
     Certificates: kept(each.Certificates),
@@ -70,7 +72,9 @@ async function credentialsIn(value: string, guest: Pick<GuestView, 'CAs' | 'Call
   if (found.length > 0) return found
   const byName =
     isOfClient && guest.CAs.length > 0 ? '. To refuse a certificate from one of its CAs, remove the name in that certificate' : ''
-  throw new UserError(`The guest does not have ${value}, so nothing was changed; "isthmus guest read" lists what it has${byName}`)
+  throw new UserError(
+    advised`The guest does not have ${value}, so nothing was changed; "${isthmus`guest read`}" lists what it has${byName}`,
+  )
 }
 
 function isLeaf(pem: string): boolean {

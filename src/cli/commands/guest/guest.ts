@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
-import { shellWord } from '../../../lib/text/shell-word.ts'
+import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { offboardPath, type Removal } from '../../../wire/access-report.ts'
@@ -11,7 +11,7 @@ import { printAccess, printRemoval } from '../../access-report.ts'
 import { agentCommand, checkFormat, collectTexts, commaSeparated, say, table, withFormat, type AgentCall } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { printNotes } from '../../known-names.ts'
-import { withFlags } from '../../with-flags.ts'
+import { errorWithFlags } from '../../with-flags.ts'
 import { editedCredentials, type CredentialFlags } from './credentials.ts'
 import { printInstructions } from './instructions.ts'
 import { configure, readGuest, readGuests, type SettingsFlags } from './settings.ts'
@@ -28,8 +28,7 @@ export function registerGuest(program: Command, context: CliContext): void {
   const command = <F extends object>(name: string, description: string, action: (call: AgentCall<F>) => Promise<void>) =>
     agentCommand<F>(guest, name, description, context, call =>
       action(call).catch((error: unknown) => {
-        if (error instanceof UserError) error.message = withFlags(error.message, call.sameAgent)
-        throw error
+        throw errorWithFlags(error, call.sameAgent)
       }),
     )
   const withCredentials = (each: Command) =>
@@ -66,12 +65,14 @@ export function registerGuest(program: Command, context: CliContext): void {
 async function create(call: AgentCall<Flags>): Promise<void> {
   const name = call.args[0]!.toLowerCase()
   checkFormat(call.flags.format)
-  if (!call.flags.caller) throw new UserError(`Name a caller: isthmus guest create ${shellWord(name)} --caller NAME=@FILE`)
+  if (!call.flags.caller) throw new UserError(advised`Name a caller: ${isthmus`guest create ${name} --caller NAME=@FILE`}`)
   const body = await editedCredentials({ CAs: [], Callers: [] }, call)
   if (call.flags.domain !== undefined) {
     const { Domain, Guests } = await readGuests(call.client)
     if (Guests.length > 0 && Domain !== '' && Domain !== call.flags.domain.toLowerCase())
-      throw new UserError(`All guests have the domain ${Domain}. Leave out --domain, or change every URL with: isthmus guest configure`)
+      throw new UserError(
+        advised`All guests have the domain ${Domain}. Leave out --domain, or change every URL with: ${isthmus`guest configure`}`,
+      )
     await configure({ ...call, flags: { domain: call.flags.domain } }, true)
   }
   const { Guest } = await write(call, name, body, 0)

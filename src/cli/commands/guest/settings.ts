@@ -3,6 +3,7 @@
  * `guest configure`.
  */
 import { isAbsolute } from 'node:path'
+import { adviceOf, advised, isthmus } from '../../../lib/text/advice.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -41,7 +42,7 @@ export function readGuests(client: AgentClient, name?: string): Promise<GuestLis
 export async function readGuest({ client, args }: AgentCall): Promise<GuestView> {
   const name = args[0]!.toLowerCase()
   const guest = (await readGuests(client, name)).Guests.find(each => each.Name === name)
-  if (guest === undefined) throw new UserError(`There is no guest ${name}; "isthmus guest list" shows the names`)
+  if (guest === undefined) throw new UserError(advised`There is no guest ${name}; "${isthmus`guest list`}" shows the names`)
   return guest
 }
 
@@ -89,7 +90,9 @@ async function demandConfirmation(call: AgentCall<SettingsFlags>, former: Settin
   printAccess(call, [Access])
   if (Problems.length > 0) {
     await write(call.client, former)
-    throw new UserError([...Problems.map(each => each.Text), 'The former settings are stored again.', Problems[0]!.Advice].join('\n'))
+    throw new UserError(
+      advised`${Problems.map(each => each.Text).join('\n')}\nThe former settings are stored again.\n${adviceOf(Problems[0]!)}`,
+    )
   }
   if (!Access.IsEnforced) throw new UserError(notConfirmed)
 }

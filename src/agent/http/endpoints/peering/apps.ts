@@ -3,7 +3,6 @@ import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { type HostPort, hostPort } from '../../../../lib/net/address.ts'
 import { addWarnings, advised, isthmus } from '../../../../lib/text/advice.ts'
-import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { hasMoved } from '../../../../mesh/access/share-app.ts'
 import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
 import { App, withChange, appPortOf, appTlsOf } from '../../../../mesh/catalog/managed-service.ts'
@@ -113,7 +112,7 @@ const removalStep = clusterStep(
     const shared = sharedAs(name, sharingView(sharingSource(call)))
     if (dryRun && isLast && shared) {
       const first = shared === name ? 'First run' : `First remove the route from ${shared} to it, or run`
-      throw new MeshError('conflict', `${name} is still shared, so it was not removed. ${first}: isthmus unshare ${shellWord(shared)}`)
+      throw new MeshError('conflict', advised`${name} is still shared, so it was not removed. ${first}: ${isthmus`unshare ${shared}`}`)
     }
     if (!dryRun && !shared) await forgetApp(name, { tables, configEntries: agent.configEntries })
     return { protocol }

@@ -1,4 +1,5 @@
 /** /v1/isthmus/guests: partners who call with client certificates. A guest is deleted like a peering, or offboarded with its shares. */
+import { advised, isthmus } from '../../../../lib/text/advice.ts'
 import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
@@ -86,12 +87,12 @@ async function put(call: Call): Promise<Reply> {
   if (current?.guest && current.meta?.[sourceMeta])
     throw new MeshError(
       'conflict',
-      `Kubernetes manages the guest ${name}; edit its Guest resource. To cut it off at once: isthmus unshare --peer ${name}`,
+      advised`Kubernetes manages the guest ${name}; edit its Guest resource. To cut it off at once: ${isthmus`unshare --peer ${name}`}`,
     )
   const isNew = current === undefined
   if (isNew && !tables.configEntry('mesh', 'mesh').value?.guests?.domain)
     throw badRequest(
-      'guests need a domain, whose names you point to your mesh gateways. Set it with: isthmus guest configure --domain DOMAIN',
+      advised`guests need a domain, whose names you point to your mesh gateways. Set it with: ${isthmus`guest configure --domain DOMAIN`}`,
     )
   await agent.peerings.putGuest(name, guest, casOf(call))
   const shares = sharesByPeer(call, [name]).get(name) ?? []
@@ -118,7 +119,7 @@ async function convert(call: Call): Promise<Reply> {
   const name = call.params['name']!.toLowerCase()
   const { acceptWildcards, serverExternalAddresses, dryRun } = decodeBody(call.body, ConvertRequest, texts)
   if (!call.unfiltered.peering(name).value?.guest)
-    throw new MeshError('not-found', `there is no guest ${name}; "isthmus guest list" shows the names`)
+    throw new MeshError('not-found', advised`there is no guest ${name}; "${isthmus`guest list`}" shows the names`)
   const Shares = (sharesByPeer(call, [name]).get(name) ?? []).map(shareLine)
   if (dryRun) return json({ Shares } satisfies ConvertResult)
   // After the conversion, the peer chooses the names of its own services. A wildcard share then admits callers that nobody here has

@@ -1,6 +1,7 @@
 /** /v1/isthmus/ports: opens a port of this agent's host that leads to a peer's service, or closes such ports. See agent/apps/README.md. */
 import { setTimeout as delay } from 'node:timers/promises'
 import * as z from 'zod'
+import { advised, isthmus } from '../../../../lib/text/advice.ts'
 import { Upstream } from '../../../../mesh/catalog/service.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { hostPort, isLoopbackHost } from '../../../../lib/net/address.ts'
@@ -48,7 +49,7 @@ const importStep = clusterStep(
     const review = (changes: Difference[]) => {
       if (changes.length > 0) caller.demand('mesh', 'write')
       if ([undefined, 'DELETING'].includes(tables.peering(peer).value?.state))
-        throw badRequest(`There is no peer ${peer}. "isthmus peering list" shows the names, and "isthmus accept FILE" adds one.`)
+        throw badRequest(advised`There is no peer ${peer}. "isthmus peering list" shows the names, and "${isthmus`accept FILE`}" adds one.`)
       if (!dryRun && tables.pendingChanges.get(askedNode(call), hostService).value?.closedPorts?.includes(portTarget(port)))
         throw new MeshError('conflict', `Another command has just closed the port of ${portTarget(port)}. To open it, repeat this one.`)
     }
@@ -131,7 +132,7 @@ async function put(call: Call): Promise<Reply> {
   const { managed } = call.agent
   demandRegistration(call, hostService)
   if (![request.service, request.peer].every(each => /^[^*,@\s]+$/.test(each)))
-    throw badRequest('A port leads to one service. Write it as: isthmus import SERVICE@PEER --listen PORT')
+    throw badRequest(advised`A port leads to one service. Write it as: ${isthmus`import SERVICE@PEER --listen PORT`}`)
   const target = portTarget({ destinationName: request.service, destinationPeer: request.peer })
   return managed.operate(hostService, call.token, async () => {
     const present = managed.proxyOf(hostService)?.upstreams ?? []

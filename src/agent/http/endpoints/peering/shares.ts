@@ -1,5 +1,5 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
-import { addWarnings, advised } from '../../../../lib/text/advice.ts'
+import { addWarnings, advised, isthmus } from '../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { diffed, differences } from '../../../../mesh/sharing/differences.ts'
 import { entryNotes } from '../../../../mesh/validation/entry-notes.ts'
@@ -78,7 +78,8 @@ async function resumeResources(
     throw badRequest('resume applies to all services and callers of the peer: name none')
   const suspensions = given.map(peer => {
     const found = call.unfiltered.suspensions().value.find(each => each.peer === nameKey(peer))
-    if (!found) throw badRequest(`the resources that share with ${peer} are not suspended; "isthmus share" lists the suspensions`)
+    if (!found)
+      throw badRequest(advised`the resources that share with ${peer} are not suspended; "${isthmus`share`}" lists the suspensions`)
     return found
   })
   demandIntentions(call, suspensions)

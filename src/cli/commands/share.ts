@@ -5,7 +5,7 @@
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing, responseOf } from '../../api-client/errors.ts'
 import { isLifetime, lifetimeAdvice } from '../../lib/duration.ts'
-import { commandLine } from '../../lib/text/advice.ts'
+import { commandLine, withCommands } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
@@ -29,7 +29,7 @@ import { warnOfDetached } from '../detached-proxies.ts'
 import { hostOperation } from '../host-operation.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../quota-flags.ts'
-import { withFlags } from '../with-flags.ts'
+import { errorWithFlags, withFlags } from '../with-flags.ts'
 import { type AppFlags, appFields, registerRemoveApp, suggestedPort } from './share-app.ts'
 import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
@@ -85,8 +85,7 @@ export function registerShare(program: Command, context: CliContext): void {
       const { message = '', command } = responseOf(error) ?? {}
       // Without --app, the advised command would renew the share at the app's former address.
       if (app && command) throw new UserError(withRepetition(message, command))
-      if (!app && error instanceof UserError) error.message = withFlags(error.message, call.sameAgent, command)
-      throw error
+      throw app ? error : errorWithFlags(error, call.sameAgent)
     })
     const known = new KnownNames(call.client)
     printNotes(context, [
@@ -181,12 +180,12 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   const result = await (flags.app
     ? hostOperation<ShareResult>(call, '--app', method, appsPath, body)
     : doing(method === 'PUT' ? 'sharing' : 'unsharing', client.json<ShareResult>(method, sharesPath, { body: { Services, ...body } })))
-  const { Diff, Warnings } = result
+  const { Diff, Warnings, Commands } = result
   if (format === 'json') say(context, JSON.stringify(result))
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
   else if (method === 'PUT') say(context, 'Already shared on these terms. To see them: isthmus share. To discard them, add --replace.')
   if (format !== 'json') for (const url of result.URLs ?? []) say(context, `URL: ${url}`)
-  for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(warning, call.sameAgent)}\n`)
+  for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(withCommands(warning, Commands), call.sameAgent)}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (format !== 'json')
     for (const { Name, Node } of result.UnsharedApps ?? [])
@@ -253,7 +252,8 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
     ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
   ])
   for (const line of new Set(details)) say(context, line)
-  for (const note of new Set(rows.flatMap(row => row.Notes ?? []))) context.stderr.write(`Warning: ${withFlags(note, sameAgent)}\n`)
+  const notes = rows.flatMap(({ Notes = [], Commands }) => Notes.map(note => withFlags(withCommands(note, Commands), sameAgent)))
+  for (const note of new Set(notes)) context.stderr.write(`Warning: ${note}\n`)
   const early = rows.filter(row => row.ExpiredEarly)
   printNotes(
     context,

@@ -428,7 +428,10 @@ const beforePeering: Record<string, Step[]> = {
   ],
   '98-delete-on-dialer': [['UNTIL', '/v1/health/service/plain?peer=beta', '"plain"']],
   '99-acceptor-after-dialer-delete': [['UNTIL', '/v1/peering/beta', '"TERMINATED"']],
+  '99b-delete-terminated': [['HOLD', 'alpha']],
+  '99c-read-after': [['UNTIL', '/v1/peering/beta', '"LastSend":null']],
   'a0-token-mgw-none': [
+    ['RELEASE', 'alpha'],
     ...['', 'beta:'].map((agent): Step => ['PUT', `${agent}/v1/config`, { Kind: 'mesh', Peering: { PeerThroughMeshGateways: true } }]),
     ['PUT', 'beta:/v1/agent/service/deregister/mesh-gateway'],
     ['PUT', '/v1/agent/service/register', { Name: 'mesh-gateway', Kind: 'mesh-gateway', Port: 8443 }],

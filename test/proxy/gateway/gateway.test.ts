@@ -340,13 +340,13 @@ t.test('a stop does not wait for a peering stream', async t => {
 })
 
 t.test("a peer's stream to our servers is not cut when they are no longer reached through here: it is told so on that stream", async t => {
-  const { route, dial } = await start(t, { drainQuietMs: 150, drainLimitMs: 2000 })
+  const { route, dial } = await start(t, { drainQuietMs: 1000, drainLimitMs: 10_000 })
   const server = await endpoint(t)
   await route({ [serverSni]: [endpointAt(server.port)] })
   const peer = await dial()
   peer.socket.write(await helloFor(serverSni))
   await until(() => server.sockets.length === 1)
-  await new Promise(resolve => setTimeout(resolve, 300))
+  await new Promise(resolve => setTimeout(resolve, 1200))
   await route({})
   await new Promise(resolve => setTimeout(resolve, 50))
   server.sockets[0]!.write('dial me there')

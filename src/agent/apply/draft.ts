@@ -2,7 +2,7 @@
 import { dirname } from 'node:path'
 import { groupBy } from '../../lib/collections/group-by.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
-import { type Applied, type AppliedEntry, peerOf } from '../../mesh/records/applied-files.ts'
+import { type Applied, type AppliedEntry, listsItem, peerOf } from '../../mesh/records/applied-files.ts'
 import { type History, type ReportedEvent, afterEvent, emptyHistory, isBarred, isReleased } from '../../mesh/records/history.ts'
 import type { OpenItems } from '../../mesh/records/open-items.ts'
 import type { Listing } from '../../wire/apply.ts'
@@ -50,6 +50,8 @@ export class Draft {
     this.#brokenFiles = new Set(broken.map(each => each.path))
     const failures = [...broken.map(each => `The last state of a file stays: ${each.error}`), ...this.listed.conflicts]
     this.applied = { ...structuredClone(applied), file: listing.path, failures, waiting: [] }
+    const isListedElsewhere = (key: string) => this.hostsThat(other => listsItem(other, key)).length > 0
+    this.applied.listedElsewhere &&= this.applied.listedElsewhere.filter(key => !this.listed.keys.has(key) && isListedElsewhere(key))
     // A broken file may still list its items, so no other file may take them over.
     const { shares, imports } = this.listed
     for (const key of shares.keys()) if (this.#brokenFiles.has(applied.shares[key]?.file)) shares.delete(key)
@@ -96,9 +98,10 @@ export class Draft {
   }
 
   /** Warns that the withdrawal of an open item does not last while other hosts list it. */
-  warnOfOtherHosts(what: string, lists: (other: Applied) => boolean, command: string): void {
+  warnOfOtherHosts(key: string, what: string, lists: (other: Applied) => boolean, command: string): void {
     const hosts = this.hostsThat(lists)
     if (hosts.length === 0) return
+    if (!this.listed.keys.has(key)) this.applied.listedElsewhere = [...new Set([...(this.applied.listedElsewhere ?? []), key])]
     this.warnings.push(
       `The files on ${hosts.join(', ')} still list ${what}, and open it again. Remove it there too, or revoke it: isthmus ${command}`,
     )

@@ -32,7 +32,7 @@ export class FileFollower {
   #referenced = new Set<string>()
   #skipped: string[] = []
   /** Changes after a restore, and when another host withdraws an item. */
-  #clusterVersion = ''
+  #clusterVersion = 0
   #isSearching = false
   #last = { version: '', problems: '', waitMs: 0, retryAtMs: Infinity }
   #run: { stop: AbortController; done: Promise<void> } | undefined
@@ -83,9 +83,9 @@ export class FileFollower {
     })
   }
 
-  /** Returns the last known version if the servers do not answer. */
-  #readClusterVersion(): Promise<string> {
-    return this.#options.api<string>('GET', historyPath).catch(() => this.#clusterVersion)
+  /** Returns the last known version during a restore, and if the servers do not answer. */
+  async #readClusterVersion(): Promise<number> {
+    return (await this.#options.api<number>('GET', historyPath).catch(() => 0)) || this.#clusterVersion
   }
 
   async #stopRun(): Promise<void> {

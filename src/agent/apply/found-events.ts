@@ -3,8 +3,8 @@
  * close items and set expiries without a history.
  */
 import { type Applied, importTargets, partsOfShareKey } from '../../mesh/records/applied-files.ts'
-import { type History, expiriesOf, isBarred, isWithdrawn, memberCaller } from '../../mesh/records/history.ts'
-import { importHistory, memberHistory, recordedCallers, shareHistory } from '../../mesh/records/open-items.ts'
+import { type History, endOf, expiriesOf, isBarred, isWithdrawn, memberCaller } from '../../mesh/records/history.ts'
+import { closedWithoutWithdrawal, importHistory, memberHistory, recordedCallers, shareHistory } from '../../mesh/records/open-items.ts'
 import { type Draft, pairOf } from './draft.ts'
 
 /** Reports a recorded share that is closed, unless a file has closed it. */
@@ -24,7 +24,8 @@ export function reportClosedMember(draft: Draft, key: string, member: string): v
 export function reportClosedImport(draft: Draft, record: Applied, target: string, among?: readonly string[]): void {
   const { closed } = recordedCallers(record, draft.open, target)
   const stillOpen = storedCallers(draft, target).filter(each => !closed.includes(each))
-  for (const caller of closed) if (among?.includes(caller) ?? true) reportEnd(draft, importHistory(draft.open, target), caller, stillOpen)
+  for (const caller of closedWithoutWithdrawal(record, draft.open, target))
+    if (among?.includes(caller) ?? true) reportEnd(draft, importHistory(draft.open, target), caller, stillOpen)
 }
 
 function storedCallers({ open }: Draft, target: string): string[] {
@@ -41,8 +42,8 @@ export function reportExpiries(draft: Draft): void {
   for (const [key, { ttl }] of Object.entries(draft.applied.shares)) {
     const [{ isOpen, expiresAt: at } = {}, history] = [draft.open.shares[key], shareHistory(draft.open, key)]
     const { callerName: caller } = partsOfShareKey(key)
-    if (isOpen && ttl && at && !expiriesOf(history, caller).some(each => each.at === at))
-      draft.report({ kind: 'expiry', id: history.id, caller, ttl, at })
+    if (!isOpen || !ttl || !at || expiriesOf(history, caller).some(each => endOf(each) === at)) continue
+    draft.report({ kind: 'expiry', id: history.id, caller, ttl, at })
   }
 }
 

@@ -3,8 +3,8 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { type Applied, importTargets } from '../../mesh/records/applied-files.ts'
-import { isWithdrawn } from '../../mesh/records/history.ts'
-import { hasImportTerms, importHistory, recordedCallers, storedImport } from '../../mesh/records/open-items.ts'
+import { portCaller } from '../../mesh/records/history.ts'
+import { closedWithoutWithdrawal, hasImportTerms, importHistory, recordedCallers, storedImport } from '../../mesh/records/open-items.ts'
 import type { Draft } from './draft.ts'
 import { reportClosedImport } from './found-events.ts'
 import type { ImportItem } from './listed-items.ts'
@@ -67,8 +67,8 @@ function isOpen({ open }: Draft, { target, terms }: ImportItem, caller: string):
 /** Returns the listed callers that must stay closed. Naming other callers does not make a revoked import new. */
 function endedCallers(draft: Draft, item: ImportItem, wanted: readonly string[]): string[] {
   const history = importHistory(draft.open, item.target)
-  const { all, closed } = recordedCallers(draft.applied, draft.open, item.target)
-  const revoked = closed.filter(each => !isWithdrawn(history, each))
+  const { all } = recordedCallers(draft.applied, draft.open, item.target)
+  const revoked = closedWithoutWithdrawal(draft.applied, draft.open, item.target)
   const isRevoked = all.length > 0 && revoked.length === all.length
   return wanted.filter(each => isRevoked || revoked.includes(each) || (!isOpen(draft, item, each) && draft.isBarred(history, each)))
 }
@@ -82,18 +82,22 @@ function reportLeaving(draft: Draft, target: string, callers: readonly string[])
     const lists = (other: Applied) => recordedCallers(other, open, target).all.includes(caller)
     if (draft.releases(applied.imports[target]?.file, lists)) draft.report({ kind: 'released', id: importHistory(open, target).id, caller })
     const command = `unimport ${shellWord(target)} --for ${shellWord(caller)}`
-    if (!closed.includes(caller)) draft.warnOfOtherHosts(`the import of ${target} for ${caller}`, lists, command)
+    if (!closed.includes(caller)) draft.warnOfOtherHosts(target, `the import of ${target} for ${caller}`, lists, command)
   }
 }
 
 /** Withdraws what has left a listed import. Returns the steps that must succeed before the rest is stored. */
 function withdrawParts(draft: Draft, { target, file, terms }: ImportItem, changesList: boolean): Step[] {
-  const { applied, situation } = draft
+  const { applied, open } = draft
   const subject = `The withdrawal of a part of the import of ${target}`
   const needs: Step[] = []
-  // A port that a command has closed stays in the record while its caller is listed, or that caller would count as new.
-  const closesPort = !terms.listen && (target in situation.open.ports || !terms.callers.includes(hostService))
-  if (target in applied.ports && closesPort) needs.push(draft.add(subject, file, { kind: 'close-port', target, isListed: true }))
+  if (target in applied.ports && !terms.listen) {
+    const keepsCaller = terms.callers.includes(hostService)
+    if (keepsCaller && target in open.ports) draft.report({ kind: 'withdrawn', id: importHistory(open, target).id, caller: portCaller })
+    if (!keepsCaller || target in open.ports) needs.push(draft.add(subject, file, { kind: 'close-port', target, isListed: true }))
+    // A port that a command has closed stays in the record while its caller is listed, or that caller would count as new.
+    else if (!closedWithoutWithdrawal(applied, open, target).includes(hostService)) delete applied.ports[target]
+  }
   const former = applied.imports[target]?.terms
   if (!former) return needs
   const kept = changesList ? [] : [...terms.callers, ...(terms.listen ? [hostService] : [])]

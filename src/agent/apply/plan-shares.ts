@@ -5,7 +5,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
 import { hostSource } from '../../mesh/catalog/source-address.ts'
 import { type Applied, partsOfShareKey, peerOf, serviceOf, shareKey } from '../../mesh/records/applied-files.ts'
-import { expiriesOf, hasPassed, isWithdrawn, memberCaller } from '../../mesh/records/history.ts'
+import { endOf, expiriesOf, hasPassed, isWithdrawn, memberCaller } from '../../mesh/records/history.ts'
 import { hasTerms, isSameTerms, memberHistory, shareHistory } from '../../mesh/records/open-items.ts'
 import type { AppSettings } from '../../wire/apply.ts'
 import { type Draft, pairOf, recordedApp } from './draft.ts'
@@ -82,7 +82,8 @@ function withdrawShares(draft: Draft): Withdrawal[] {
     const lists = (other: Applied) => key in other.shares
     reportClosedShare(draft, key)
     if (draft.releases(file, lists)) draft.report({ kind: 'released', id: shareHistory(draft.open, key).id, caller: callerName })
-    if (draft.open.shares[key]?.isOpen) draft.warnOfOtherHosts(`${app} for ${caller}`, lists, `unshare ${app} --with ${shellWord(caller)}`)
+    if (draft.open.shares[key]?.isOpen)
+      draft.warnOfOtherHosts(key, `${app} for ${caller}`, lists, `unshare ${app} --with ${shellWord(caller)}`)
     return { key, step: draft.add(`The withdrawal of ${app} from ${caller}`, file, { kind: 'unshare', key }) }
   })
 }
@@ -160,7 +161,8 @@ function actionOf(draft: Draft, item: ShareItem): ShareAction {
 function knownExpiry(draft: Draft, { key, caller, ttl }: ShareItem): string | undefined {
   const history = shareHistory(draft.open, key)
   if (!draft.open.shares[key]?.isOpen && draft.isRelisted(history, serviceOf(caller))) return undefined
-  return expiriesOf(history, serviceOf(caller)).find(each => each.ttl === ttl)?.at
+  const expiry = expiriesOf(history, serviceOf(caller)).find(each => each.ttl === ttl)
+  return expiry && endOf(expiry)
 }
 
 function membersToExport(draft: Draft, { key, members }: ShareItem): string[] {

@@ -36,9 +36,10 @@ export class AppliedFiles {
     if (!isComplete) await this.remember(events)
   }
 
-  /** Returns a text that changes with every history, and when a restore begins or ends. */
-  async version(): Promise<string> {
-    return `${this.#tables.histories.index} ${(await this.#store.get(keys.restore())) !== undefined}`
+  /** Returns a number that rises with every change of a history, and with every restore. It is 0 during a restore. */
+  async version(): Promise<number> {
+    const { index } = this.#tables.histories
+    return (await this.#store.get(keys.restore())) ? 0 : index
   }
 
   /** Returns the new index. */

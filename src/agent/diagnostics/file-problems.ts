@@ -8,6 +8,7 @@ import {
   type AppliedEntry,
   type AppliedShare,
   importTargets,
+  listsItem,
   partsOfShareKey,
   peerOf,
 } from '../../mesh/records/applied-files.ts'
@@ -15,6 +16,7 @@ import { type History, isBarred, isWithdrawn, memberCaller } from '../../mesh/re
 import {
   type OpenItems,
   type OpenShare,
+  closedWithoutWithdrawal,
   hasImportTerms,
   hasTerms,
   importHistory,
@@ -38,7 +40,7 @@ export function* fileProblems(entries: readonly AppliedEntry[], scene: TrafficSc
     // A run in progress records an item before it opens it, and closes it before it forgets it.
     if (applied.leaseEndMs > scene.nowMs) continue
     open ??= openItems(scene.tables, scene.datacenter)
-    for (const each of [...endedItems(applied, open), ...changedItems(applied, open, node)])
+    for (const each of [...endedItems(applied, open), ...changedItems(applied, open, node), ...unevenItems(node, applied, entries, open)])
       if (!each.service || by.allows('intention', 'read', each.service)) yield each
   }
 }
@@ -103,6 +105,23 @@ function* changedItems(applied: Applied, open: OpenItems, node: string): Generat
   }
 }
 
+/** Finds the items that have left the files of `node`, and are open because another host lists them. */
+function* unevenItems(node: string, applied: Applied, entries: readonly AppliedEntry[], open: OpenItems): Generator<Found> {
+  for (const key of applied.listedElsewhere ?? []) {
+    const share = open.shares[key] && partsOfShareKey(key)
+    const isOpen = (other: Applied) => (share ? open.shares[key]!.isOpen : !key.includes(' ') && !hasImportEnded(other, open, key))
+    const hosts = entries.filter(each => each.node !== node && listsItem(each.applied, key) && isOpen(each.applied)).map(each => each.node)
+    if (hosts.length === 0) continue
+    yield {
+      kind: 'file-differs',
+      ...(share && { service: share.app }),
+      peer: peerOf(key).replace('*', ''),
+      text: `${share ? `${share.app} for ${share.caller}` : `The import of ${key}`} has left the files on ${node}, but stays open, because those on ${hosts.join(', ')} list it.`,
+      advice: 'Make the files of these hosts equal.',
+    }
+  }
+}
+
 /** True if the files of another host have withdrawn this caller, so that the next run opens it. */
 const mayReturn = (history: History, caller: string) => isWithdrawn(history, caller) && !isBarred(history, caller, Date.now())
 
@@ -110,7 +129,8 @@ const isWithdrawnShare = (open: OpenItems, key: string) =>
   !(key in open.shares) && mayReturn(shareHistory(open, key), partsOfShareKey(key).callerName)
 
 function hasImportEnded(applied: Applied, open: OpenItems, target: string): boolean {
-  return recordedCallers(applied, open, target).closed.some(caller => !mayReturn(importHistory(open, target), caller))
+  const isEnded = (caller: string) => isBarred(importHistory(open, target), caller, Date.now())
+  return closedWithoutWithdrawal(applied, open, target).length > 0 || recordedCallers(applied, open, target).closed.some(isEnded)
 }
 
 function differs(share: OpenShare, { terms, ttl, stored }: AppliedShare): boolean {

@@ -1,9 +1,9 @@
 /**
  * The part of `unshare` and `unimport` that concerns the files of `isthmus apply`. It names the files that list a revoked item. It also
- * revokes an item that is closed only because one host has withdrawn it, which the files of another host would open again.
+ * revokes an item that is closed only because a file has withdrawn it, which another host or a reverted file would open again.
  */
 import { importTargets, partsOfShareKey, peerOf, serviceOf } from '../../mesh/records/applied-files.ts'
-import { type ReportedEvent, emptyHistory, historyId, isBarred, isWithdrawn } from '../../mesh/records/history.ts'
+import { type ReportedEvent, historyId, isBarred, portCaller, subjectOf } from '../../mesh/records/history.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import type { Difference } from '../../mesh/sharing/differences.ts'
@@ -40,19 +40,17 @@ export async function revokeInFiles(
 ): Promise<RevokedInFiles> {
   if (!appliedFiles || currentActor()?.claimedFile) return { differences: [], notes: [] }
   const listed = (await listedCalls(appliedFiles)).filter(matches)
-  for (const service of new Set(listed.map(each => each.service))) review?.(service)
-  const events = new Map<string, ReportedEvent>()
-  const differences: Difference[] = []
-  for (const call of listed) {
+  const withdrawn = withdrawnCalls(tables).filter(matches)
+  for (const service of new Set([...listed, ...withdrawn].map(each => each.service))) review?.(service)
+  const events = withdrawn.map((call): ReportedEvent => {
     const { kind, service, peer, caller } = call
-    const id = historyId(kind, service, peer)
-    const history = tables.histories.get(id).value ?? emptyHistory(id)
-    if (!isWithdrawn(history, caller) || isBarred(history, caller, Date.now()) || events.has(`${id} ${caller}`)) continue
-    events.set(`${id} ${caller}`, { kind: 'ended', id, caller, stillOpen: openCallers(call, tables) })
-    const Text = `no file opens ${textOf(call)} again`
-    differences.push({ Action: 'add', Kind: 'revocation', Name: service, Service: service, Peer: peer, Caller: caller, Text })
-  }
-  if (!isDryRun && events.size > 0) await appliedFiles.remember([...events.values()])
+    return { kind: 'ended', id: historyId(kind, service, peer), caller, stillOpen: openCallers(call, tables) }
+  })
+  if (!isDryRun && events.length > 0) await appliedFiles.remember(events)
+  const differences = withdrawn.map((call): Difference => {
+    const { service, peer: Peer, caller: Caller } = call
+    return { Action: 'add', Kind: 'revocation', Name: service, Service: service, Peer, Caller, Text: `no file opens ${textOf(call)} again` }
+  })
   const notes = [...new Set(listed.map(call => `${call.file} lists ${textOf(call)}, which stays closed; remove it from the file`))]
   const more = notes.length > maxNotes ? [`files list ${notes.length - maxNotes} more of these; "isthmus status" names them`] : []
   return { differences, notes: [...notes.slice(0, maxNotes), ...more] }
@@ -60,6 +58,14 @@ export async function revokeInFiles(
 
 function textOf({ kind, service, peer, caller }: ListedCall): string {
   return kind === 'share' ? `${service} for ${caller}@${peer}` : `the import of ${service}@${peer} for ${caller}`
+}
+
+function withdrawnCalls(tables: Tables): ListedCall[] {
+  return [...tables.histories.values()].flatMap(history =>
+    history.withdrawn.flatMap(({ caller }) =>
+      caller === portCaller || isBarred(history, caller, Date.now()) ? [] : { ...subjectOf(history.id), caller },
+    ),
+  )
 }
 
 async function listedCalls(appliedFiles: AppliedFiles): Promise<(ListedCall & { file: string })[]> {

@@ -168,7 +168,7 @@ async function listedShareNotes({ client, args }: AgentCall, callers: readonly s
   )
   return [...new Set(files)].map(
     file =>
-      `${file} lists this share, and its terms replace these whenever it is applied, with "up --apply" also at each start; make lasting changes there`,
+      `${file} lists this share, and its terms, except a renewed expiry, replace these whenever it is applied, with "up --apply" also at each start; make lasting changes there`,
   )
 }
 

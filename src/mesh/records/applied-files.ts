@@ -57,6 +57,8 @@ export const Applied = z.looseObject({
   departed: z
     .record(z.string(), z.object({ isClosed: z.boolean(), ttl: z.string().optional(), expiresAt: z.string().optional() }))
     .default({}),
+  /** The keys of the items that this host has withdrawn while another one lists them. */
+  listedElsewhere: names.optional(),
   /** Set once the closed items of a record of format 9 have histories. */
   isCarriedOver: z.boolean().optional(),
   /** The items that were copied from the records of removed hosts, each as `INDEX KEY`. */
@@ -93,3 +95,6 @@ export const serviceOf = (name: string) => name.split('@')[0]!
 
 /** Returns the `SERVICE@PEER` of all recorded imports. */
 export const importTargets = ({ ports, imports }: Applied) => Object.keys({ ...ports, ...imports })
+
+/** `key` is a `shareKey`, or the `SERVICE@PEER` of an import. */
+export const listsItem = ({ shares, ports, imports }: Applied, key: string) => key in shares || key in ports || key in imports

@@ -6,11 +6,14 @@ import * as z from 'zod'
 import { compareText } from '../../lib/collections/order.ts'
 import { nameKey } from '../names/service-name.ts'
 
-/** `at` is the time at which this value of `for` ends. */
 interface Expiry {
   caller: string
+  /** A value of `for`. */
   ttl: string
+  /** When it ends, counted from when it was first applied. */
   at: string
+  /** The expiry that a command has set instead. It holds until a file applies another value. */
+  renewedTo?: string | undefined
 }
 
 /** Callers are in lower case. */
@@ -31,10 +34,15 @@ export interface History {
 /** A member of a service is shared by its export alone, so its history has only this caller. */
 export const memberCaller = '*'
 
+/** Stands for the ports of an import. A file that drops only `listen` closes them on all hosts, and keeps their caller. */
+export const portCaller = 'the port'
+
 export const historyId = (kind: 'share' | 'import', service: string, peer: string) => nameKey(`${kind} ${service}@${peer}`)
 
-/** Returns the service of a share's history, or undefined for that of an import. */
-export const sharedServiceOf = (id: string) => /^share (.*)@/s.exec(id)?.[1]
+export function subjectOf(id: string): { kind: 'share' | 'import'; service: string; peer: string } {
+  const [, kind, service = '', peer = ''] = /^(\w+) (.*)@(.*)$/s.exec(id) ?? []
+  return { kind: kind === 'import' ? 'import' : 'share', service, peer }
+}
 
 export function emptyHistory(id: string): History {
   return { id, hasEnded: false, exempt: [], released: [], withdrawn: [], expiries: [] }
@@ -63,15 +71,25 @@ export function afterEvent(history: History, event: HistoryEvent): History {
   switch (event.kind) {
     case 'ended': {
       const exempt = event.stillOpen.map(nameKey).filter(each => !history.hasEnded || history.exempt.includes(each))
-      return { ...history, hasEnded: true, exempt: sorted(withoutCaller(exempt)), released: withoutCaller(history.released), withdrawn }
+      return {
+        ...history,
+        hasEnded: true,
+        exempt: sorted(withoutCaller(exempt)),
+        released: withoutCaller(history.released),
+        withdrawn: withdrawn.filter(each => each.caller !== portCaller),
+      }
     }
     case 'withdrawn':
       return { ...history, withdrawn: sorted([...withdrawn, { caller, ...(event.expiresAt && { expiresAt: event.expiresAt }) }]) }
     case 'released':
       return { ...history, released: withCaller(history.released) }
     case 'expiry': {
-      const others = history.expiries.filter(each => each.caller !== caller || each.ttl !== event.ttl)
-      return { ...history, expiries: sorted([...others, { caller, ttl: event.ttl, at: event.at }]) }
+      const { at = event.at } = expiriesOf(history, caller).find(each => each.ttl === event.ttl) ?? {}
+      const others = history.expiries.flatMap(each =>
+        each.caller !== caller ? each : each.ttl === event.ttl ? [] : { caller, ttl: each.ttl, at: each.at },
+      )
+      const expiry = { caller, ttl: event.ttl, at, ...(event.at !== at && { renewedTo: event.at }) }
+      return { ...history, expiries: sorted([...others, expiry]) }
     }
     case 'opened': {
       const startsAnew = !event.isByFile || history.released.includes(caller)
@@ -102,6 +120,8 @@ export const hasPassed = (time: string | undefined, nowMs: number) => Date.parse
 export const isReleased = (history: History, caller: string) => history.released.includes(nameKey(caller))
 
 export const isWithdrawn = (history: History, caller: string) => history.withdrawn.some(each => each.caller === nameKey(caller))
+
+export const endOf = ({ at, renewedTo }: Expiry) => renewedTo ?? at
 
 export const expiriesOf = (history: History, caller: string) => history.expiries.filter(each => each.caller === nameKey(caller))
 

@@ -4,7 +4,7 @@ import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService } from '../config/imported-services.ts'
 import { type Quota, burstOf } from '../config/quotas.ts'
 import { type Applied, type ImportTerms, type RequestTerms, partsOfShareKey, peerOf, serviceOf, shareKey } from './applied-files.ts'
-import { type History, emptyHistory, historyId } from './history.ts'
+import { type History, emptyHistory, historyId, isWithdrawn, portCaller } from './history.ts'
 
 export interface OpenShare {
   /** False if the share has expired, is denied, or is not exported. */
@@ -84,6 +84,14 @@ export function recordedCallers({ ports, imports }: Applied, open: OpenItems, ta
   const stored = (terms && storedImport(open, target, terms)?.callers) ?? []
   const all = [...new Set([...(terms?.callers ?? []), ...(target in ports ? [hostService] : [])])]
   return { all, closed: all.filter(each => (each === hostService && target in ports ? !open.ports[target] : !stored.includes(each))) }
+}
+
+/** Returns the recorded callers of an import that are closed, although no file has withdrawn them. */
+export function closedWithoutWithdrawal(applied: Applied, open: OpenItems, target: string): string[] {
+  const history = importHistory(open, target)
+  const lacksOnlyPort = (caller: string) =>
+    caller === hostService && isWithdrawn(history, portCaller) && open.imports[target]?.callers.includes(hostService)
+  return recordedCallers(applied, open, target).closed.filter(each => !isWithdrawn(history, each) && !lacksOnlyPort(each))
 }
 
 /** True if all listed parts of an import are in effect on `node`. Further callers and hosts are not the file's concern. */

@@ -38,7 +38,7 @@ await t.test('two hosts that follow their files', { skip: needsMachines(), timeo
   const backup = join(temporaryDirectory('backup'), 'backup.tgz')
   const upFirst = () => first.up('--name', 'vendor', '--public', '10.0.0.1:8443', '--apply', files.path)
   const supervisor = await upFirst()
-  for (const name of ['acme', 'globex', 'initech', 'umbrella']) await first.must(`invite ${name}`)
+  for (const name of ['acme', 'globex', 'initech', 'umbrella', 'hooli']) await first.must(`invite ${name}`)
   await first.must(`snapshot save ${backup}`)
 
   files.list('acme', 'with: acme')
@@ -68,12 +68,52 @@ await t.test('two hosts that follow their files', { skip: needsMachines(), timeo
     t.ok((await endWith(first, files, '1h')) < endMs + 5000, 'and a returning one from then')
   })
 
+  await t.test('a renewal by command lasts until the value changes', async t => {
+    const endWith = async (ttl: string) => {
+      files.list('umbrella', `with: umbrella, for: ${ttl}`)
+      await first.must(`apply ${files.path}`)
+      return Date.parse((await sharesOf(first)).find(each => each.Peer === 'umbrella')!.ExpiresAt)
+    }
+    const endMs = await endWith('1h')
+    await first.must('share api --with umbrella --for 7d')
+    t.ok((await endWith('1h')) > endMs + 86_400_000, 'the same value keeps it')
+    await endWith('2h')
+    t.ok((await endWith('1h')) < endMs + 5000, 'a returning value has its own end again')
+    files.remove('umbrella')
+  })
+
+  await t.test('a deleted file can be revoked before a revert brings it back', async t => {
+    files.list('hooli', 'with: hooli')
+    await opens(first, 'host@hooli')
+    files.remove('hooli')
+    await first.must(`apply ${files.path}`)
+    t.match(await first.must('unshare api --with hooli'), /no file opens api for host@hooli again/)
+    files.list('hooli', 'with: hooli')
+    await t.resolves(says(first, /host@hooli, which has ended and stays closed/))
+    files.remove('hooli')
+  })
+
+  await t.test('a host that drops only its port leaves the import to the other', async t => {
+    const listImport = (directory: typeof files, terms: string) =>
+      writeFileSync(join(directory.path, 'db.yaml'), `imports: [{ service: db@globex, for: host${terms} }]`)
+    const hasPort = async () => (await second.must('status')).includes('15432 on second')
+    listImport(files, ', listen: 15433')
+    listImport(secondFiles, ', listen: 15432')
+    await first.must(`apply ${files.path}`)
+    await until('the second host has its port', hasPort, 60_000)
+    listImport(files, '')
+    await first.must(`apply ${files.path}`)
+    await t.resolves(until('the second host has its port again', hasPort, 60_000))
+    for (const each of [files, secondFiles]) each.remove('db')
+  })
+
   await t.test("one host's withdrawal is no revocation for the other", async t => {
     files.remove('globex')
     const { stderr } = await first.run(`apply ${files.path}`)
     // Either the command or the follower has withdrawn it.
     await until('the first host warns', async () => (stderr + supervisor.log()).includes('files on second still list api for host@globex'))
     await t.resolves(opens(first, 'host@globex'), 'the second host opens it again')
+    await t.resolves(says(first, /has left the files on vendor, but stays open, because those on second list it/), 'and status says why')
   })
 
   await t.test('an item that only one host has withdrawn can be revoked', async t => {

@@ -4,7 +4,7 @@ import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../mesh/records/applied-files.ts'
 import type { Authorizer } from '../../../../mesh/acl/authorizer.ts'
-import { sharedServiceOf } from '../../../../mesh/records/history.ts'
+import { subjectOf } from '../../../../mesh/records/history.ts'
 import { diffed } from '../../../../mesh/sharing/differences.ts'
 import { type ImportTarget, readImportTargets } from '../../../../mesh/sharing/import-items.ts'
 import type { OpenItems } from '../../../../mesh/records/open-items.ts'
@@ -73,8 +73,8 @@ async function visibleItems(call: Call): Promise<OpenItems> {
 }
 
 function mayReadHistory(by: Authorizer, id: string): boolean {
-  const service = sharedServiceOf(id)
-  return service === undefined || by.allows('intention', 'read', service)
+  const { kind, service } = subjectOf(id)
+  return kind === 'import' || by.allows('intention', 'read', service)
 }
 
 /** The events of a share that the token may not read are ignored, because the plan has taken that share for closed. */
@@ -144,7 +144,7 @@ export const appliedFileRoutes: Route[] = [
     method: 'GET',
     path: historyPath,
     needs: permission('mesh', 'read'),
-    what: 'returns a text that changes with each revocation, withdrawal and restore',
+    what: 'returns a number that rises with each revocation, withdrawal and restore',
     handler: async ({ agent }) => json(await agent.appliedFiles.version()),
   },
   {

@@ -6,6 +6,7 @@ import { createHash } from 'node:crypto'
 import { existsSync, mkdtempSync, renameSync, rmSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
+import { plainText } from '../lib/text/advice.ts'
 import { MeshError } from '../lib/errors.ts'
 import { openAgentLog } from './telemetry/agent-log.ts'
 import { wireAgent } from './server-agent.ts'
@@ -43,7 +44,9 @@ export async function restoreOffline(sources: ConfigSources, archive: Buffer): P
     withBackup(config, async (backup, parts) => {
       const [returned, ofFiles] = [watchOfflineRestore(parts), await watchFiles(parts)]
       const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
-      return [...(await backup.restore([archive], { keyProof, isManagement: true })), ...(await returned()), ...(await ofFiles())]
+      return [...(await backup.restore([archive], { keyProof, isManagement: true })), ...(await returned()), ...(await ofFiles())].map(
+        plainText,
+      )
     })
   try {
     return await restore()

@@ -2,7 +2,7 @@
  * Prints which proxies enforce an access change, and which access is still open. The report goes to standard error, so that standard output
  * stays the same as Consul's.
  */
-import { withCommands } from '../lib/text/advice.ts'
+import { adviceOf, withCommands } from '../lib/text/advice.ts'
 import { visibleLines } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import { readAccessHeader, reportLines, type AccessReport, type Removal } from '../wire/access-report.ts'
@@ -12,9 +12,7 @@ import { withFlags } from './with-flags.ts'
 type Output = Pick<AgentCall, 'context' | 'sameAgent'>
 
 export function printAccess({ context, sameAgent }: Output, reports: readonly AccessReport[]): void {
-  const lines = reports
-    .flatMap(each => reportLines(each))
-    .map(({ text, command }) => withFlags(withCommands(text, command && [command]), sameAgent))
+  const lines = reports.flatMap(each => reportLines(each)).map(line => withFlags(adviceOf(line), sameAgent))
   for (const line of new Set(lines)) context.stderr.write(`${line}\n`)
 }
 

@@ -3,12 +3,14 @@
  * or was granted again.
  */
 import * as z from 'zod'
+import { type Advice, adviceFields, advised, isthmus } from '../lib/text/advice.ts'
 
 /** Response header with the report as JSON, for endpoints whose body must match Consul's. */
 export const accessHeader = 'X-Isthmus-Access'
 
-/** `Command` has the words of the command with which the item ends (lib/text/advice.ts). */
-const Item = z.object({ Text: z.string(), Advice: z.string(), Command: z.array(z.string()).optional() })
+const Words = z.array(z.string())
+/** `Command` has the words of the command with which the item ends, and `Commands` those of its others (lib/text/advice.ts). */
+const Item = z.object({ Text: z.string(), Advice: z.string(), Command: Words.optional(), Commands: z.array(Words).optional() })
 
 export const AccessReport = z.object({
   /** False if calls that the change forbids may still succeed. The value is final only if no proxy is unconfirmed. */
@@ -66,30 +68,26 @@ export function readAccessHeader(text: string): AccessReport | undefined {
   }
 }
 
-/** A line of a report. If it ends with a command for the agent that was asked, `command` has its words. */
-export interface ReportLine {
-  text: string
-  command?: string[] | undefined
-}
-
 /** Formats the report for a person. Returns no lines if no proxy is affected and no access is open. */
-export function reportLines(report: AccessReport, openLabel = 'Still open'): ReportLine[] {
+export function reportLines(report: AccessReport, openLabel = 'Still open'): Advice[] {
   const { Confirmed, Unconfirmed, Open, Refused, Allowed, Notes, Omitted } = report
   const lines = (label: string, items: AccessReport['Open'] = []) =>
-    items.map(({ Text, Advice, Command }) => ({ text: `${label}: ${Text} ${Advice}`.trim(), command: Command }))
+    items.map(({ Text, ...item }) => ({ ...item, Advice: `${label}: ${Text} ${item.Advice}`.trim() }))
   return [
-    ...(Confirmed > 0 ? [{ text: `Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.` }] : []),
+    ...(Confirmed > 0 ? [{ Advice: `Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.` }] : []),
     ...lines('Not confirmed', Unconfirmed),
     ...lines('Now allowed', Allowed),
     ...lines('Now refused', Refused),
     ...lines(openLabel, Open),
     ...lines('Warning', Notes),
-    ...(Omitted > 0 ? [{ text: `And ${Omitted} more; see isthmus check, isthmus share and isthmus intention list.` }] : []),
+    ...(Omitted > 0
+      ? [adviceFields(advised`And ${String(Omitted)} more; see isthmus check, ${isthmus`share`} and isthmus intention list.`)]
+      : []),
   ]
 }
 
 export function accessLines(report: AccessReport): string[] {
-  return reportLines(report).map(each => each.text)
+  return reportLines(report).map(each => each.Advice)
 }
 
 function asciiJson(value: object): string {
@@ -110,4 +108,11 @@ export interface Removal {
   Removed: string[]
   /** Absent after a dry run. */
   Access?: AccessReport | undefined
+}
+
+/** The response to PUT /v1/snapshot?format=json. Without that parameter, and from earlier releases, the response is the lines as text. */
+export interface RestoreReport {
+  Lines: string[]
+  /** The words of the commands in `Lines` (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
 }

@@ -1,8 +1,10 @@
 // Advice reaches the CLI with the words of its command, so that the printed command is for the same agent.
 import { join } from 'node:path'
 import t from 'tap'
+import { readCommandsHeader } from '../../src/lib/text/commands-header.ts'
 import { deniedIfExpired } from '../../src/mesh/sharing/shares.ts'
-import type { ShareResult } from '../../src/wire/shares.ts'
+import { type ShareResult, sharesPath } from '../../src/wire/shares.ts'
+import type { Status } from '../../src/wire/status.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { isthmus } from './harness.ts'
 
@@ -42,5 +44,22 @@ await t.test('a restore adds the partition to the commands for it', async t => {
   await run(`snapshot save ${backup}`)
   await run('unshare api --with web@east --partition shop')
   const { stdout } = await run(`snapshot restore ${backup}`)
-  t.match(stdout, /^Partition shop: Open again: web@east .* api --with web@east --partition shop$/m)
+  t.match(stdout, /^Partition shop: Open again: web@east .* api --with web@east --partition shop --http-addr \S+$/m)
+})
+
+await t.test('a warning and a problem have the words of their commands', async t => {
+  const { stdout, stderr } = await run('share docs --with web@north --format json')
+  const gateway = ['isthmus', 'gateway', '--address', 'HOST:PORT']
+  t.strictSame((JSON.parse(stdout) as ShareResult).Commands, [gateway], 'the response lists the commands of its warnings')
+  t.match(stderr, `${gateway.join(' ')} --http-addr ${agent.url}\n`, 'the flags follow the command of the warning')
+  const { Problems, Partners } = JSON.parse((await run('status --format json')).stdout) as Status
+  const problem = [...Problems, ...Partners.flatMap(each => each.Problems)].find(each => each.Peer === 'north' && each.Commands)
+  t.strictSame(problem?.Commands, [['isthmus', 'unshare', '--peer', 'north']], 'the problem lists its commands')
+  t.match(problem?.Advice, `isthmus unshare --peer north --http-addr ${agent.url}`, 'the flags follow the command of the problem')
+})
+
+await t.test('an error has the words of its commands', async t => {
+  const { headers } = await fetch(`${agent.url}${sharesPath}`, { method: 'PUT', body: JSON.stringify({ Resume: ['north'] }) })
+  t.strictSame(readCommandsHeader(Object.fromEntries(headers)), [['isthmus', 'share']], 'the header has them')
+  t.match((await run('guest create acme')).stderr, `--caller NAME=@FILE --http-addr ${agent.url}\n`, 'the flags follow the command')
 })

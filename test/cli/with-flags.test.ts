@@ -35,7 +35,16 @@ await t.test('the text of an earlier release is searched', async t => {
   t.equal(withFlags('To end it: isthmus unshare api', flags), `To end it: isthmus unshare${flags} api`)
 })
 
-const advising = ['src/agent/diagnostics', 'src/mesh/explain', 'src/mesh/records', 'src/kubernetes/adoption', ':!*/entry-with-source.ts']
+/** The commands in these files are in logs, or in texts that the CLI prints without flags. */
+const printedAsIs = `
+  agent/acl agent/apply/draft.ts agent/backup/backup.ts agent/ca agent/catalog agent/client agent/config agent/listeners agent/members
+  agent/notify agent/store agent/peering/warnings.ts agent/http/parameters.ts agent/http/endpoints/agent agent/http/endpoints/connect
+  agent/http/endpoints/operator/evict.ts agent/http/endpoints/peering/invitations.ts agent/http/endpoints/proxies api-client/default-agent.ts
+  mesh/access/unimport.ts mesh/catalog/registration.ts mesh/explain/entry-with-source.ts wire/invitation.ts wire/join-token.ts`
+const advising = [
+  ...['agent', 'api-client', 'cli/commands/check', 'kubernetes/adoption', 'lib', 'mesh', 'wire'].map(path => `src/${path}`),
+  ...printedAsIs.match(/\S+/g)!.map(path => `:!src/${path}`),
+]
 
 await t.test('advice writes its commands with the tag isthmus, so that the CLI needs no search for them', async t => {
   const files = execFileSync('git', ['ls-files', ...advising], { encoding: 'utf8' }).match(/.*\.ts$/gm)!

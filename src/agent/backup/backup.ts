@@ -7,6 +7,7 @@
  */
 import { createHash, type Hash } from 'node:crypto'
 import type { Readable } from 'node:stream'
+import { type AdviceText, plainText } from '../../lib/text/advice.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -159,7 +160,7 @@ export class Backup {
    * Replaces the store's contents by those of an archive, as far as the caller is authorized. Nothing is changed until the whole archive is
    * read and validated. Returns notes on what was not restored, and what to do about it.
    */
-  restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, { keyProof, isManagement }: RestoreAccess = noAccess): Promise<string[]> {
+  restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, { keyProof, isManagement }: RestoreAccess = noAccess): Promise<AdviceText[]> {
     return this.#restore(archive, digest => this.#options.store.seal.isProof(keyProof, digest), isManagement)
   }
 
@@ -210,7 +211,7 @@ export class Backup {
     provesKey: (digest: Buffer) => boolean,
     isManagement: boolean,
     resumedMs?: number,
-  ): Promise<string[]> {
+  ): Promise<AdviceText[]> {
     if (this.#restoring) throw new MeshError('conflict', 'a restore is in progress; wait for it to finish')
     this.#restoring = true
     try {
@@ -250,7 +251,7 @@ export class Backup {
         statusOp(keys.partialRestore(), missing.length > 0 && { atMs: clock.nowMs(), missing }),
       ])
       // Also log the notes, because not every client shows the response.
-      for (const note of notes) logger.warn(note)
+      for (const note of notes) logger.warn(plainText(note))
       return notes
     } finally {
       // Drop the archive after a failure, too: the server goes on to accept other writes, which a completion at its next start would undo.

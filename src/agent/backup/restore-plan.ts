@@ -3,6 +3,7 @@
  * because any local user can send an archive, and every certificate depends on the CA. Peerings that lose their CA or their secrets need
  * new tokens.
  */
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
 import { filterInSlices } from '../../lib/time/slices.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
@@ -38,7 +39,7 @@ export interface RestorePlan {
   /** True if this server takes over the cluster from the server that made the backup, which may still be running. */
   isTakeover: boolean
   /** Notes for the caller on what was not restored, and what to do about it. */
-  notes: string[]
+  notes: AdviceText[]
   /** The parts that were not restored, as noun phrases. */
   missing: string[]
 }
@@ -120,7 +121,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     // Keep the current record if the saved one cannot be decrypted.
     return !(closed.has(key) && whole.present.has(key))
   }
-  const notes: string[] = []
+  const notes: AdviceText[] = []
   const missing: string[] = []
   if (!sameCluster && !takesCa) {
     missing.push('the CA')
@@ -146,7 +147,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   if (names.length > 0) {
     missing.push('the secrets of peerings')
     notes.push(
-      `These peerings need new tokens: ${names.join(', ')}. "isthmus peering read --name NAME" says which side has to generate it.`,
+      advised`These peerings need new tokens: ${names.join(', ')}. "${isthmus`peering read --name NAME`}" says which side has to generate it.`,
     )
   }
   if (sameCluster)
@@ -170,7 +171,7 @@ function nodeRecords({ saved, present }: RestoreRequest): Promise<{ key: string;
  * Lists the peerings, join tokens, members and service tokens to review, because a new server does not know what was revoked or used up
  * after the backup.
  */
-function takeoverNotes({ saved }: RestoreRequest): string[] {
+function takeoverNotes({ saved }: RestoreRequest): AdviceText[] {
   const of = (prefix: string) => saved.filter(({ key }) => keyInPartition(key).startsWith(prefix))
   const joinTokens = of(keys.joinToken('')).map(
     ({ value }) => parse(value) as { id: string; uses: number; used: number; expiresAt: number },
@@ -180,18 +181,18 @@ function takeoverNotes({ saved }: RestoreRequest): string[] {
   const hosts = of(keys.member('')).flatMap(({ value }) =>
     (parse(value) as { isServer?: boolean }).isServer ? [] : (parse(value) as { name: string }).name,
   )
-  const note = (names: string[], what: string, command: string) =>
-    names.length === 0 ? [] : [`${what}: ${listed(names, maxNamedTokens)}. For each that was removed since: isthmus ${command}`]
+  const note = (names: string[], what: string, command: AdviceText) =>
+    names.length === 0 ? [] : [advised`${what}: ${listed(names, maxNamedTokens)}. For each that was removed since: ${command}`]
   return [
-    ...note(peerings, 'Peerings of the backup', 'peering offboard --name NAME'),
-    ...note(usable, 'Join tokens of the backup that can be used', 'join-token revoke ID'),
-    ...note(hosts, 'Members of the backup', 'evict NODE'),
+    ...note(peerings, 'Peerings of the backup', isthmus`peering offboard --name NAME`),
+    ...note(usable, 'Join tokens of the backup that can be used', isthmus`join-token revoke ID`),
+    ...note(hosts, 'Members of the backup', isthmus`evict NODE`),
     ...note(
       of(keys.aclToken(''))
         .filter(isWorkloadToken)
         .map(each => tokenNames([each])),
       'Service tokens of the backup',
-      'evict ACCESSOR',
+      isthmus`evict ACCESSOR`,
     ),
   ]
 }
@@ -199,7 +200,7 @@ function takeoverNotes({ saved }: RestoreRequest): string[] {
 const isWorkloadToken = ({ value }: { value: Uint8Array }) => Boolean((parse(value) as AclToken).serviceIdentities?.length)
 
 /** Warns of ACL records that the restore reverts, which may then allow more. `tokenNotes` names the deleted tokens that return. */
-function revertedAclNotes({ saved, present }: RestoreRequest): string[] {
+function revertedAclNotes({ saved, present }: RestoreRequest): AdviceText[] {
   const names = saved.flatMap(({ key, value }) => {
     const kind = /^acl\/(token|policy|role|auth-method|binding-rule)\//.exec(keyInPartition(key))?.[1]
     const now = present.get(key)
@@ -210,7 +211,7 @@ function revertedAclNotes({ saved, present }: RestoreRequest): string[] {
   return names.length === 0
     ? []
     : [
-        `These ACL records are as in the backup again, and may allow more: ${names.slice(0, maxNamedTokens).join(', ')}. To see the changes and repeat them: isthmus audit`,
+        advised`These ACL records are as in the backup again, and may allow more: ${names.slice(0, maxNamedTokens).join(', ')}. To see the changes and repeat them: ${isthmus`audit`}`,
       ]
 }
 
@@ -230,14 +231,14 @@ function openPeering(
  * Warns of deleted peerings that the restore brings back. Their peers can call the exported services at once, even if they have ended their
  * side.
  */
-function reopenedPeeringNotes({ saved, present }: RestoreRequest): string[] {
+function reopenedPeeringNotes({ saved, present }: RestoreRequest): AdviceText[] {
   const names = saved.flatMap(record => {
     const peering = openPeering(record)
     return peering === undefined || openPeering(present.get(record.key))?.id === peering.id ? [] : peering.shown
   })
   if (names.length === 0) return []
   return [
-    `Peerings that were deleted after the backup are back, and their peers may call what is exported to them: ${names.join(', ')}. For each that was revoked: isthmus peering offboard --name NAME`,
+    advised`Peerings that were deleted after the backup are back, and their peers may call what is exported to them: ${names.join(', ')}. For each that was revoked: ${isthmus`peering offboard --name NAME`}`,
   ]
 }
 
@@ -248,7 +249,7 @@ function restoredPeerings({ saved, present }: RestoreRequest): RestoredPeering[]
     const [before, after] = [openPeering(present.get(key)), openPeering(inBackup.get(key))]
     const partition = placeOf(key)?.partition
     const name = (before ?? after)?.name
-    return name === undefined ? [] : { name, flag: partition ? ` --partition ${partition}` : '', present: before, saved: after }
+    return name === undefined ? [] : { name, flag: partition ? ['--partition', partition] : [], present: before, saved: after }
   })
 }
 
@@ -275,13 +276,13 @@ async function servicesOfOtherServers({ saved, present }: RestoreRequest, all: r
  * Warns of changed tokens: callers whose tokens are gone are refused from now on, and tokens that were revoked after the backup are valid
  * again.
  */
-function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boolean): string[] {
+function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boolean): AdviceText[] {
   const restored = new Map(saved.filter(({ key }) => isToken(key)).map(each => [each.key, each]))
   const own = [...present.values()].filter(({ key }) => isToken(key))
   const deleted = own.filter(({ key }) => !restored.has(key) && !closed.has(key))
   const added = [...restored.values()].filter(({ key }) => !present.has(key))
   const count = ({ length }: unknown[], whose: string) => `${length} of ${whose} ${length === 1 ? 'was' : 'were'}`
-  const notes: string[] = []
+  const notes: AdviceText[] = []
   if (deleted.length > 0) {
     notes.push(
       `ACL tokens and policies were replaced by those of the archive: ${count(deleted, 'this cluster')} deleted, ${count(added, 'the archive')} added. Use a token of the archive, or the initial management token of the configuration.`,
@@ -296,7 +297,7 @@ function tokenNotes({ saved, closed, present }: RestoreRequest, sameCluster: boo
   }
   if (added.length > 0)
     notes.push(
-      `Tokens that were deleted after the backup are valid again: ${tokenNames(added)}. For each that was revoked: isthmus evict ACCESSOR`,
+      advised`Tokens that were deleted after the backup are valid again: ${tokenNames(added)}. For each that was revoked: ${isthmus`evict ACCESSOR`}`,
     )
   return notes
 }
@@ -314,23 +315,23 @@ function tokenNames(records: readonly { value: Uint8Array }[]): string {
 }
 
 /** Returns a note if the ACL mode was restored, or is less strict than in the saved cluster. */
-function modeNote(before: AclMode, present: AclMode, isTaken: boolean): string[] {
+function modeNote(before: AclMode, present: AclMode, isTaken: boolean): AdviceText[] {
   if (isTaken) return [`The ACL mode is ${before}, as it was in the saved cluster: use the tokens of the archive.`]
   if (aclModes.indexOf(present) >= aclModes.indexOf(before)) return []
-  return [`The ACL mode of the saved cluster was ${before}, and here it is ${present}; to change it: isthmus acl mode ${before}`]
+  return [advised`The ACL mode of the saved cluster was ${before}, and here it is ${present}; to change it: ${isthmus`acl mode ${before}`}`]
 }
 
 function modeOf(record: { value: Uint8Array } | undefined): AclMode {
   return (record && (parse(record.value) as { mode?: AclMode }).mode) ?? 'off'
 }
 
-function caNote({ isTrusted, keyFile }: RestoreRequest, keyId: string | undefined): string {
+function caNote({ isTrusted, keyFile }: RestoreRequest, keyId: string | undefined): AdviceText {
   const kept = 'The CA was not restored; this cluster keeps its own.'
   if (keyId !== undefined) {
-    return `${kept} The archive is sealed with the cluster key ${keyId}, which is not in ${keyFile}: add it with "isthmus operator key import FILE", then repeat "isthmus snapshot restore FILE".`
+    return advised`${kept} The archive is sealed with the cluster key ${keyId}, which is not in ${keyFile}: add it with "${isthmus`operator key import FILE`}", then repeat "${isthmus`snapshot restore FILE`}".`
   }
   if (isTrusted) return `${kept} The archive does not contain the key of its root.`
-  return `${kept} Only a user who can read ${keyFile} may replace it: run "isthmus snapshot restore FILE" on this host as the agent's user or as root, or use a management token.`
+  return advised`${kept} Only a user who can read ${keyFile} may replace it: run "${isthmus`snapshot restore FILE`}" on this host as the agent's user or as root, or use a management token.`
 }
 
 function clusterOf(record: { value: Uint8Array } | undefined): unknown {

@@ -2,6 +2,7 @@
  * Keeps the apps of `share --app` consistent with their terms across a restore. Agents keep their registrations, so the terms of the backup
  * would otherwise apply to an app that has moved since, and that was never shared on them.
  */
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
 import { sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
@@ -18,7 +19,7 @@ export interface RestoredApp {
   records: Map<string, Buffer>
   /** The keys to write in one transaction. */
   together: string[]
-  note?: string | undefined
+  note?: AdviceText | undefined
 }
 
 /** Returns undefined unless `key` is the present registration of the sidecar of an app, or of a host's imported ports. */
@@ -63,11 +64,11 @@ export function restoredApp(key: string, present: Records, saved: Records): Rest
   }
 }
 
-function closedPortsNote(node: string, present: NodeService | undefined, saved: NodeService | undefined): string | undefined {
+function closedPortsNote(node: string, present: NodeService | undefined, saved: NodeService | undefined): AdviceText | undefined {
   const open = new Set(present?.proxy.upstreams?.map(portTarget))
   const closed = saved?.proxy.upstreams?.map(portTarget).filter(target => !open.has(target)) ?? []
   if (closed.length === 0) return undefined
-  return `These ports on ${node} were closed after the backup, and stay closed: ${listed(closed)}. To open one, run there: isthmus import SERVICE@PEER --listen PORT`
+  return advised`These ports on ${node} were closed after the backup, and stay closed: ${listed(closed)}. To open one, run there: ${isthmus`import SERVICE@PEER --listen PORT`}`
 }
 
 function sidecarIn(records: Records, key: string): NodeService | undefined {

@@ -23,6 +23,8 @@ export interface OpenRestriction {
   /** The cause and the remedy, as in the access report. */
   text: string
   advice: string
+  /** The words of the commands in `advice` (lib/text/advice.ts). */
+  commands?: string[][] | undefined
 }
 
 /** `index` is the revision of the record, which is not lower than those of its changes. */
@@ -59,7 +61,7 @@ export class OpenRestrictions {
   }
 
   /** Updates the cause, or deletes the record if there is none. Does nothing if another restriction was added meanwhile. */
-  async settle({ index, ...stored }: StoredRestriction, cause?: Pick<OpenRestriction, 'text' | 'advice'>): Promise<void> {
+  async settle({ index, ...stored }: StoredRestriction, cause?: Pick<OpenRestriction, 'text' | 'advice' | 'commands'>): Promise<void> {
     const [key, next] = [keyOf(stored), { ...stored, ...cause }]
     if (cause && isSameJson(stored, next)) return
     await this.#store.txn({ compare: [{ key, modRevision: index }], ops: [cause ? putRecord(key, next) : { op: 'delete', key }] })

@@ -2,6 +2,7 @@
  * Reports stored restrictions that no proxy enforces. They were written by an earlier release, restored from a backup, or left behind by a
  * deletion. Also reports the restrictions that some node has not confirmed.
  */
+import { withCommands } from '../../lib/text/advice.ts'
 import { sentence } from '../../lib/text/sentence.ts'
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
@@ -68,9 +69,12 @@ export function* openRestrictionProblems(records: readonly OpenRestriction[], ta
   const exports = tables.configEntry('exported-services', tables.partitionName).value
   const isExported = ({ service, peer }: { service: string; peer: string }) =>
     tables.peering(peer).value && (service === '*' ? namesExportedTo(exports, peer).size > 0 : isExportedToPeer(exports, service, peer))
-  for (const { node, changes, masked, text, advice } of records) {
+  for (const { node, changes, masked, text, advice, commands } of records) {
     if (masked && !masked.some(isExported)) continue
-    const named = { text: `The restrictions of ${changes.map(each => `"${each}"`).join(', ')} do not hold on ${node}: ${text}`, advice }
+    const named = {
+      text: `The restrictions of ${changes.map(each => `"${each}"`).join(', ')} do not hold on ${node}: ${text}`,
+      advice: withCommands(advice, commands),
+    }
     yield { kind: 'restriction-open', severity: 'critical', ...(seesNames ? named : hidden) }
   }
 }

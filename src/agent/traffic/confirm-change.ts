@@ -1,6 +1,6 @@
 /** Waits until the proxies affected by a change have confirmed it, on all servers, and lists the proxies that may still run the old rules. */
 import { setTimeout as delay } from 'node:timers/promises'
-import { advise } from '../../lib/text/advice.ts'
+import { adviceFields, adviceOf, advise, advised, isthmus } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { anonymousAccessorId, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../mesh/catalog/check.ts'
@@ -247,9 +247,8 @@ function described(
   const isOfUp = isHostOfUp(tables.node(node).value?.meta)
   let advice = command ? advise(step, command) : { Advice: step }
   if (isOfUp && repairedByUp.has(reason) && (kind === 'mesh-gateway' || isManaged(registered))) advice = { Advice: 'Run there: isthmus up' }
-  // This advice has two commands, so `Command` cannot describe it.
   if (isOfUp && reason === 'cutOff')
-    advice = { Advice: `${advice.Advice}. If someone else may have that machine: isthmus evict ${shellWord(node)}` }
+    advice = adviceFields(advised`${adviceOf(advice)}. If someone else may have that machine: ${isthmus`evict ${node}`}`)
   // Show the proxy's address if it differs from the node's: the proxy may be registered with the agent of another host.
   const at = registered?.address ?? from
   const address = at && at !== tables.node(node).value?.address ? ` (at ${at})` : ''

@@ -2,6 +2,7 @@
  * Follows a restriction from its write until its proxies have confirmed it. Meanwhile it has a record (catalog/open-restrictions.ts), which
  * diagnostics report as a problem, also after the request has ended and after a restart.
  */
+import { adviceOf, commandsIn } from '../../lib/text/advice.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { groupBy } from '../../lib/collections/group-by.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -127,4 +128,4 @@ function isLacking({ lacking, proxy }: Unconfirmed, concerned: StoredRestriction
   return lacking !== 'maybe' && (proxy === undefined || isConcerned(concerned)(proxy))
 }
 
-const causeOf = ({ Text, Advice }: Unconfirmed) => ({ text: Text, advice: Advice })
+const causeOf = (item: Unconfirmed) => ({ text: item.Text, advice: item.Advice, commands: commandsIn(adviceOf(item)) })

@@ -6,6 +6,7 @@
 import type { Command } from 'commander'
 import { createHash } from 'node:crypto'
 import { join, parse } from 'node:path'
+import { withCommands } from '../../lib/text/advice.ts'
 import type { ReadArchive } from '../../agent/backup/archive-with-key.ts'
 import type { Saved } from '../../agent/backup/saved-state.ts'
 import { doing } from '../../api-client/errors.ts'
@@ -13,6 +14,7 @@ import { messageOf } from '../../lib/errors.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { readFile } from '../../lib/host/user-input.ts'
+import type { RestoreReport } from '../../wire/access-report.ts'
 import { agentCommand, checkFormat, commaSeparated, say, table, withFormat } from '../command.ts'
 import type { AgentClient } from '../../api-client/client.ts'
 import { keysOfAgent } from '../cluster-key.ts'
@@ -68,10 +70,13 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     const found = await keysOfAgent(call.client)
     const { Seal } = await import('../../agent/store/seal.ts')
     const proof = found?.keys && new Seal(found.keys).prove(createHash('sha256').update(body).digest())
-    const answer = await doing('restoring snapshot', call.client.call('PUT', '/v1/snapshot', { body, query: { 'key-proof': proof } }))
+    const query = { 'key-proof': proof, format: 'json' }
+    const answer = await doing('restoring snapshot', call.client.call('PUT', '/v1/snapshot', { body, query }))
     say(context, 'Restored snapshot')
-    if (answer.body.length > 0)
-      for (const line of answer.body.toString().trimEnd().split('\n')) say(context, withFlags(line, call.sameAgent))
+    const { Lines, Commands }: RestoreReport = answer.headers['content-type']?.includes('json')
+      ? (call.client.parse(answer.body) as RestoreReport)
+      : { Lines: answer.body.toString().match(/.+/g) ?? [] }
+    for (const line of Lines) say(context, withFlags(withCommands(line, Commands), call.sameAgent))
   }).argument('[file]')
   withFormat(snapshot.command('inspect').description('Show what a snapshot contains').argument('[file]')).action(
     async (file: string | undefined, flags: { format: string }) => inspect(fileOf(file === undefined ? [] : [file]), flags.format, context),

@@ -2,6 +2,7 @@
 import t from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { planRestore, type RestoreRequest } from '../../../src/agent/backup/restore-plan.ts'
+import { plainText } from '../../../src/lib/text/advice.ts'
 
 const record = (key: string, value: object = {}) => ({ key, value: Buffer.from(JSON.stringify(value)) })
 
@@ -33,14 +34,14 @@ async function restored(from: string, access: { isTrusted?: boolean; isClosed?: 
   }
   const { replaces, takes, notes } = await planRestore(request)
   const classes = request.saved.filter(({ key }) => replaces(key) && takes(key)).map(({ key }) => key.split('/')[0]!)
-  return [[...new Set(classes)], notes.map(note => note.split(' ').slice(0, 2).join(' '))]
+  return [[...new Set(classes)], notes.map(note => plainText(note).split(' ').slice(0, 2).join(' '))]
 }
 
 t.test('a peering that was deleted after the backup is named', async t => {
   const saved = clusterOf('here')
   const notesWith = async (records: typeof saved) => {
     const present = new Map(records.map(each => [each.key, { ...each, createRevision: 1, modRevision: 1 }]))
-    return (await planRestore({ saved, closed: new Map(), present, isTrusted: true, keyFile: '' })).notes
+    return (await planRestore({ saved, closed: new Map(), present, isTrusted: true, keyFile: '' })).notes.map(plainText)
   }
   t.same(await notesWith(saved), [])
   t.match(await notesWith(saved.filter(({ key }) => key !== keys.peering('peer-of-here'))), [
@@ -123,7 +124,13 @@ t.test(
       const here = present === undefined ? [] : [record(keys.aclMode(), { mode: present })]
       const request = { saved, closed: new Map(), present: new Map(here.map(each => [each.key, { ...each, ...entry }])) }
       const { replaces, notes } = await planRestore({ ...request, isTrusted, keyFile: '/data/cluster-key' })
-      return [replaces(keys.aclMode()), notes.filter(note => note.includes('ACL mode')).map(note => note.replace(/[:;].*/, ''))]
+      return [
+        replaces(keys.aclMode()),
+        notes
+          .map(plainText)
+          .filter(note => note.includes('ACL mode'))
+          .map(note => note.replace(/[:;].*/, '')),
+      ]
     }
     t.same(await modes(['enforce']), [true, ['The ACL mode is enforce, as it was in the saved cluster']])
     t.same(await modes(['off']), [false, []])

@@ -82,6 +82,11 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   nodes: { evict: 'a host that joined with a leaked token' },
   report: { 'peering offboard': 'a deleted peering', unshare: 'the advised command ends that' },
   restore: { 'guest configure': 'restored guest settings' },
+  'restored-files': {
+    apply: { notRun: 'is a dry run on another host' },
+    unshare: 'the advised command ends that',
+    unimport: 'an import that overlaps',
+  },
   roots: {
     invite: 'the customer replaces its keys',
     'join-token create': 'returns with the advised token',
@@ -107,6 +112,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'restore-plan': {
     'acl mode': 'with another ACL mode',
     evict: 'a restored token',
+    'join-token revoke': 'with which a host can return',
     'peering offboard': 'a restored peering',
     'snapshot restore': 'a restore without the cluster key',
   },

@@ -2,7 +2,7 @@
  * Reports the access that remains after a token, a join token or a node is removed: only `evict` revokes certificates, and the tokens and
  * nodes that a join token has admitted outlive it.
  */
-import { advise } from '../../../lib/text/advice.ts'
+import { adviceFields, advise, advised, commandsIn, isthmus, plainText } from '../../../lib/text/advice.ts'
 import { compileRules } from '../../../mesh/acl/compile-rules.ts'
 import { joinTokenOf } from '../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken, Grants } from '../../../mesh/acl/records.ts'
@@ -45,11 +45,11 @@ export async function certificateAccess(
     const Text = `${holder} may have a certificate of ${name}. It stays valid until ${until} at the latest.`
     const denial =
       calls.length > 0 ? `Until then a denial of ${name} stops it, for all its instances (below).` : `No intention here allows ${name}.`
-    const Advice =
+    const advice =
       name === 'mesh-gateway'
-        ? 'Sidecars trust it to name the callers of peers; to end that, run isthmus unshare for each service.'
+        ? advised`Sidecars trust it to name the callers of peers; to end that, run ${isthmus`unshare`} for each service.`
         : `${denial} Tell the peers that share services with ${name}.`
-    return [{ Text, Advice }, ...(name === 'mesh-gateway' ? [] : calls)]
+    return [{ Text, ...adviceFields(advice) }, ...(name === 'mesh-gateway' ? [] : calls)]
   })
 }
 
@@ -183,10 +183,16 @@ export async function joinTokenAccess(call: Call, { id, used, services }: JoinTo
   }))
   const known = tokens.length + nodes.length
   const others =
-    used > known ? ` ${used - known} of these are gone, or not recorded: see isthmus audit ${services ? 'token' : 'node'}.` : ''
-  const Text = `the join token was used ${used === 1 ? 'once' : `${used} times`}.${others}`
+    used > known
+      ? advised` ${String(used - known)} of these are gone, or not recorded: see ${isthmus`audit ${services ? 'token' : 'node'}`}.`
+      : ''
+  const Text = `the join token was used ${used === 1 ? 'once' : `${used} times`}.${plainText(others)}`
   return [
-    { Text, ...(known > 0 ? advise('To remove all that it admitted', ['isthmus', 'evict', id]) : { Advice: '' }) },
+    {
+      Text,
+      Commands: commandsIn(others),
+      ...(known > 0 ? advise('To remove all that it admitted', ['isthmus', 'evict', id]) : { Advice: '' }),
+    },
     ...ofTokens,
     ...ofNodes,
   ]

@@ -1,5 +1,5 @@
 /** Reports the access that remains after a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
-import { advise } from '../../../lib/text/advice.ts'
+import { adviceFields, advise, advised, isthmus } from '../../../lib/text/advice.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { proxyStreams, withoutStream } from '../../traffic/confirm-change.ts'
 import { proxyNames } from '../../traffic/registered-proxies.ts'
@@ -44,7 +44,7 @@ export async function accessAfterLeave(call: Call, nameOrId: string): Promise<()
     const tokens =
       accessors.length > 0
         ? advise(isShared ? 'Other nodes use the same token. To evict them, too' : 'To end it', ['isthmus', 'evict', accessors[0]!])
-        : { Advice: 'If the host is not trusted, find them with isthmus acl token list, and evict each accessor.' }
+        : adviceFields(advised`If the host is not trusted, find them with ${isthmus`acl token list`}, and evict each accessor.`)
     return [
       { Text: `the proxies on ${node} follow their last rules if they still run, and its tokens stay valid.`, ...tokens },
       ...(await certificateAccess(call, node, services, accessRules(unfiltered, agent, by))),

@@ -183,7 +183,12 @@ export function reportOf(
 ): AccessReport {
   const IsEnforced = !unconfirmed.some(({ lacking }) => lacking === 'gateway' || (lacking === 'sidecar' && !isCutAtGateways))
   const distinct = (items: readonly OpenAccess[]) => [
-    ...new Map(items.map(({ Text, Advice, Command }) => [Text, { Text, Advice, ...(Command && { Command }) }])).values(),
+    ...new Map(
+      items.map(({ Text, Advice, Command, Commands }) => [
+        Text,
+        { Text, Advice, ...(Command && { Command }), ...(Commands && { Commands }) },
+      ]),
+    ).values(),
   ]
   return shortened(
     { IsEnforced, Confirmed, Unconfirmed: distinct(unconfirmed), Open: distinct(open), Refused: distinct(Refused), ...effects, Omitted: 0 },

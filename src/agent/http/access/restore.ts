@@ -1,6 +1,6 @@
 /** Reports the access that restoring a backup reopens or ends, in every partition, and the proxies that do not enforce the restored rules. */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
-import { advise } from '../../../lib/text/advice.ts'
+import { adviceOf, type AdviceText, advise } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
@@ -38,16 +38,16 @@ const indexes = new Set(['createIndex', 'modifyIndex'])
 const maxNamed = 20
 
 /** Call this before the restore, and call the returned function afterwards to get the report as human-readable lines. */
-export function watchRestore(call: Call): () => Promise<string[]> {
+export function watchRestore(call: Call): () => Promise<AdviceText[]> {
   return watch({ ...partsOf(call), acl: call.agent.acl, config: call.agent.config, partitions: call.agent.partitions }, call.signal)
 }
 
 /** Like `watchRestore`, for a stopped server: the report has no confirmations of proxies. */
-export function watchOfflineRestore(cluster: AgentParts): () => Promise<string[]> {
+export function watchOfflineRestore(cluster: AgentParts): () => Promise<AdviceText[]> {
   return watch(cluster, undefined)
 }
 
-function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise<string[]> {
+function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise<AdviceText[]> {
   const read = () => new Map(partitionsOf(cluster).map(parts => [parts.tables.partitionName, { parts, ...stateOf(parts) }]))
   const before = read()
   return async () => {
@@ -70,10 +70,16 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
       const lines = reportLines(report, 'Open again')
       for (const { peer } of after.parts.tables.suspensions().value)
         lines.push({
-          text: `The suspension of ${peer} stays: the shares of its Kubernetes resources end again as soon as the server has read them.`,
+          Advice: `The suspension of ${peer} stays: the shares of its Kubernetes resources end again as soon as the server has read them.`,
         })
-      if (partition === defaultPartition) return lines.map(each => each.text)
-      return lines.map(({ text, command }) => `Partition ${partition}: ${text}${command ? ` --partition ${partition}` : ''}`)
+      if (partition === defaultPartition) return lines.map(adviceOf)
+      return lines.map(({ Advice, Command, Commands }) =>
+        adviceOf({
+          Advice: `Partition ${partition}: ${Advice}${Command ? ` --partition ${partition}` : ''}`,
+          Command: Command && [...Command, '--partition', partition],
+          Commands,
+        }),
+      )
     })
     return (await Promise.all(reports)).flat()
   }

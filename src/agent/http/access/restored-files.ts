@@ -2,6 +2,7 @@
  * Lists what the files of this host will open after a restore, beyond what the backup allows. An emptied host has no history of the
  * revocations after the backup, so only the operator can know them.
  */
+import { type AdviceText, commandsIn, isthmus, plainText, withCommands } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
@@ -20,7 +21,7 @@ interface Cluster {
 }
 
 /** Call this before the restore, and the returned function afterwards. */
-export async function watchFiles({ tables, appliedFiles, config }: Cluster): Promise<() => Promise<string[]>> {
+export async function watchFiles({ tables, appliedFiles, config }: Cluster): Promise<() => Promise<AdviceText[]>> {
   const isOwn = ({ node }: AppliedEntry) => isSameName(node, config.nodeName)
   const read = async () => ({ open: openItems(tables, config.datacenter), records: await appliedFiles.list() })
   const before = await read()
@@ -47,19 +48,22 @@ export async function watchFiles({ tables, appliedFiles, config }: Cluster): Pro
 }
 
 /** Describes what a step opens that is closed in all of `states`. */
-function openedBy(step: Step, states: readonly OpenItems[]): string[] {
-  const line = (what: string, file: string, command: string) =>
-    visible(
-      `Open again: ${what}, once ${file} is applied; the backup does not allow it. If it was revoked since, remove it from the file, or then run: isthmus ${command}`,
+function openedBy(step: Step, states: readonly OpenItems[]): AdviceText[] {
+  const line = (what: string, file: string, command: AdviceText) =>
+    withCommands(
+      visible(
+        `Open again: ${what}, once ${file} is applied; the backup does not allow it. If it was revoked since, remove it from the file, or then run: ${plainText(command)}`,
+      ),
+      commandsIn(command),
     )
   if (step.kind === 'share') {
     const { key, app, caller, file } = step.item
     if (states.some(each => each.shares[key]?.isOpen)) return []
-    return [line(`${caller} may call ${app}`, file, `unshare ${app} --with ${shellWord(caller)}`)]
+    return [line(`${caller} may call ${app}`, file, isthmus`unshare ${app} --with ${caller}`)]
   }
   if (step.kind !== 'import') return []
   const { target, terms, file } = step.item
   return [...new Set([...step.callers, ...(terms.listen ? [hostService] : [])])]
     .filter(caller => !states.some(each => storedImport(each, target, terms)?.callers.includes(caller)))
-    .map(caller => line(`${caller} may call ${target}`, file, `unimport ${shellWord(target)} --for ${shellWord(caller)}`))
+    .map(caller => line(`${caller} may call ${target}`, file, isthmus`unimport ${target} --for ${caller}`))
 }

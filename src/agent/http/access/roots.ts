@@ -1,8 +1,7 @@
 /** Finds the peers, hosts and proxies of all partitions that lack the CA's current roots, and says what that means for each. */
 import { setTimeout as delay } from 'node:timers/promises'
-import { advise } from '../../../lib/text/advice.ts'
+import { adviceFields, type AdviceText, advise, advised, isthmus } from '../../../lib/text/advice.ts'
 import { selfIssued } from '../../../lib/tls/self-issued.ts'
-import { shellWord } from '../../../lib/text/shell-word.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
@@ -32,7 +31,7 @@ interface Party {
    */
   isAwaited: boolean
   /** Advice on how to reconnect the party once it is locked out. */
-  repair: string
+  repair: AdviceText
 }
 
 /** How long to wait for connected parties to confirm the roots. Hosts renew their certificates before they confirm. */
@@ -59,8 +58,8 @@ function partiesOf(cluster: AgentParts): Party[] {
         // one has a remote datacenter.
         isAwaited: each.state !== 'PENDING' || each.remote.datacenter !== '',
         repair: isHostOfUp(cluster.config.nodeMeta)
-          ? `a new invitation: isthmus invite ${shellWord(each.name)} --renew${flag}`
-          : `a new token: isthmus peering generate-token --name ${shellWord(each.name)}${flag}`,
+          ? advised`a new invitation: ${isthmus`invite ${each.name} --renew ${flag}`}`
+          : advised`a new token: ${isthmus`peering generate-token --name ${each.name} ${flag}`}`,
       })),
       ...hosts.map(each => ({
         name: `the host ${each.name}${where}`,
@@ -68,22 +67,22 @@ function partiesOf(cluster: AgentParts): Party[] {
         hasRoots: each.roots === current,
         dialsUs: true,
         isAwaited: !each.isAbsent,
-        repair: `a new join token (isthmus join-token create${flag}), and a restart of its agent with it`,
+        repair: advised`a new join token (${isthmus`join-token create ${flag}`}), and a restart of its agent with it`,
       })),
     ]
   })
 }
 
 /** One item for each partition with guests that trust the roots. */
-function guestsOf(cluster: AgentParts): { name: string; command: string }[] {
+function guestsOf(cluster: AgentParts): { name: string; command: AdviceText }[] {
   return partitionsOf(cluster).flatMap(({ tables }) => {
     const [names, [where, flag]] = [guestsTrustingRoots(tables), placeOf(tables.partitionName)]
-    return names.length === 0 ? [] : { name: `${namedGuests(names)}${where}`, command: `isthmus guest instructions ${names[0]}${flag}` }
+    return names.length === 0 ? [] : { name: `${namedGuests(names)}${where}`, command: isthmus`guest instructions ${names[0]!} ${flag}` }
   })
 }
 
-function placeOf(partition: string): [where: string, flag: string] {
-  return partition === defaultPartition ? ['', ''] : [` of the partition ${partition}`, ` --partition ${partition}`]
+function placeOf(partition: string): [where: string, flag: string[]] {
+  return partition === defaultPartition ? ['', []] : [` of the partition ${partition}`, ['--partition', partition]]
 }
 
 async function confirmProxies(
@@ -143,23 +142,24 @@ export async function reportRoots(
   const until = crosses.length > 0 && new Date(Math.min(...crosses.map(pem => validityOf(pem).notAfterMs))).toISOString().slice(0, 10)
   const unlessOlder = crosses.length >= maxCrossCertificates ? `, or if it has missed over ${maxCrossCertificates} changes of the root` : ''
   const adviceFor = ({ dialsUs, isAwaited, repair }: Party) => {
-    if (isStaged && isAwaited) return 'The new root becomes active once it has; isthmus connect ca get-config shows who is awaited.'
+    if (isStaged && isAwaited)
+      return advised`The new root becomes active once it has; ${isthmus`connect ca get-config`} shows who is awaited.`
     if (!dialsUs) return 'It gets them when this cluster reaches it again.'
-    if (isStaged) return `It is locked out once the new root is active, and then needs ${repair}`
+    if (isStaged) return advised`It is locked out once the new root is active, and then needs ${repair}`
     return until
-      ? `It is locked out unless it reconnects before ${until}${unlessOlder}, and then needs ${repair}`
-      : `It is locked out, and needs ${repair}`
+      ? advised`It is locked out unless it reconnects before ${until}${unlessOlder}, and then needs ${repair}`
+      : advised`It is locked out, and needs ${repair}`
   }
   const parties = lacking().map((party): Unconfirmed => ({
     Text: `${party.name} ${party.isConnected ? 'has not confirmed' : 'is not connected, and lacks'} the new roots${isDrop ? ', so it still trusts the dropped one' : ''}.`,
-    Advice: adviceFor(party),
+    ...adviceFields(adviceFor(party)),
     lacking: party.isAwaited ? 'gateway' : 'maybe',
   }))
   const withoutCrossSigning = isDrop ? 'now' : 'within minutes, when the gateways renew their certificates'
   const when = isStaged ? 'when it becomes active' : until ? `on ${until}` : withoutCrossSigning
   const guests = guestsOf(cluster).map(({ name, command }) => ({
     Text: `${name} may trust only ${isDrop ? 'a dropped' : 'a former'} root.`,
-    Advice: `Without the new root, calls stop working ${when}. Send it to each guest: ${command}`,
+    ...adviceFields(advised`Without the new root, calls stop working ${when}. Send it to each guest: ${command}`),
   }))
   const copies = {
     Text: `copies of ca.pem, unused peering and join tokens, and enrolled workloads that are off ${isDrop ? 'still trust the dropped root' : 'lack the new root'}.`,

@@ -1,5 +1,6 @@
 /** `isthmus replace-keys`: replaces the secrets that a copy of this host has. Apps, shares and imported ports stay. */
 import type { Command } from 'commander'
+import { adviceFields, advise, advised, isthmus } from '../../../lib/text/advice.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -63,10 +64,10 @@ export function registerReplaceKeys(program: Command, context: CliContext): void
     .option(...dataDirFlag)
 }
 
-const otherTokens = { Text: 'a copy has the ACL tokens that you created.', Advice: 'Replace them: isthmus acl token list' }
+const otherTokens = { Text: 'a copy has the ACL tokens that you created.', ...advise('Replace them', ['isthmus', 'acl', 'token', 'list']) }
 const allTokens = {
   Text: 'a copy has the ACL tokens and the cluster key.',
-  Advice: 'Replace them: isthmus acl token list, and isthmus operator key rotate',
+  ...adviceFields(advised`Replace them: ${isthmus`acl token list`}, and ${isthmus`operator key rotate`}`),
 }
 
 function resultLines({ Inviters, Absent }: KeyReplacement): string[] {

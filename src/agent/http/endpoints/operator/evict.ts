@@ -1,6 +1,6 @@
 /** POST /v1/isthmus/evict: removes a stray workload or host with the tokens that would let it return, and revokes its certificates. */
 import { MeshError } from '../../../../lib/errors.ts'
-import { advise } from '../../../../lib/text/advice.ts'
+import { adviceFields, advise, advised, isthmus } from '../../../../lib/text/advice.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { joinTokenOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken } from '../../../../mesh/acl/records.ts'
@@ -275,7 +275,9 @@ async function waysBack(
         : []),
       {
         Text: `${name} may store tokens that no service or proxy used${joinToken ? '' : ', and the key or token with which it joined'}.`,
-        Advice: `Find those of its services with isthmus acl token list, and evict each accessor${joinToken ? '' : '; change encrypt if it had that key'}.`,
+        ...adviceFields(
+          advised`Find those of its services with ${isthmus`acl token list`}, and evict each accessor${joinToken ? '' : '; change encrypt if it had that key'}.`,
+        ),
         isCertain: false,
       },
     ]),

@@ -4,7 +4,9 @@
  * that key. No response contains the cluster key.
  */
 import { pipeline } from 'node:stream'
+import { commandsIn, plainText } from '../../../../lib/text/advice.ts'
 import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
+import type { RestoreReport } from '../../../../wire/access-report.ts'
 import { watchFiles } from '../../access/restored-files.ts'
 import { watchRestore } from '../../access/restore.ts'
 import { isEarlierCommand } from '../../earlier-command.ts'
@@ -51,7 +53,9 @@ async function restore(call: Call): Promise<Reply> {
   const ofFiles = await fileNotes()
   notes.push(...(await accessNotes()), ...ofFiles)
   if (isHostOfUp(call.agent.config.nodeMeta)) notes.unshift('First give the proxies of this host their restored tokens: isthmus up')
-  return notes.length === 0 ? empty() : text(`${notes.join('\n')}\n`, 200)
+  const Lines = notes.map(plainText)
+  if (call.query.get('format') === 'json') return json({ Lines, Commands: commandsIn(...notes) } satisfies RestoreReport)
+  return Lines.length === 0 ? empty() : text(`${Lines.join('\n')}\n`, 200)
 }
 
 async function latest({ agent }: Call): Promise<Reply> {
@@ -98,7 +102,7 @@ export const snapshotRoutes: Route[] = [
     method: 'PUT',
     path: '/v1/snapshot',
     needs: permission('acl', 'write'),
-    takes: ['key-proof'],
+    takes: ['key-proof', 'format'],
     body: 'upload',
     what: 'restores a snapshot, and reports what was omitted and which access returns (loopback or ACLs)',
     handler: restore,

@@ -144,7 +144,7 @@ await t.test('two hosts that follow their files', { skip: needsMachines(), timeo
     rmSync(first.directory, { recursive: true })
     await upFirst()
     const { stdout, stderr } = await first.run(`snapshot restore ${backup}`)
-    t.match(stdout + stderr, /Open again: host@initech may call api, once .*initech\.yaml is applied/)
+    t.match(stdout + stderr, /Open again: host@initech may call api, because .*initech\.yaml lists it/)
   })
 })
 

@@ -2,8 +2,8 @@
  * Lists what the files of this host will open after a restore, beyond what the backup allows. An emptied host has no history of the
  * revocations after the backup, so only the operator can know them.
  */
+import { type AdviceText, commandsIn, isthmus, plainText, withCommands } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
-import { shellWord } from '../../../lib/text/shell-word.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { Applied, type AppliedEntry } from '../../../mesh/records/applied-files.ts'
@@ -20,7 +20,7 @@ interface Cluster {
 }
 
 /** Call this before the restore, and the returned function afterwards. */
-export async function watchFiles({ tables, appliedFiles, config }: Cluster): Promise<() => Promise<string[]>> {
+export async function watchFiles({ tables, appliedFiles, config }: Cluster): Promise<() => Promise<AdviceText[]>> {
   const isOwn = ({ node }: AppliedEntry) => isSameName(node, config.nodeName)
   const read = async () => ({ open: openItems(tables, config.datacenter), records: await appliedFiles.list() })
   const before = await read()
@@ -30,7 +30,7 @@ export async function watchFiles({ tables, appliedFiles, config }: Cluster): Pro
     const unknown = others.filter(({ node, isRemoved }) => !isRemoved && !before.records.some(each => each.node === node))
     const notes = unknown.map(
       ({ node, applied }) =>
-        `${node} applies ${visible(applied.file)}, which may open what was revoked after the backup. To see that, run there: isthmus apply ${visible(shellWord(applied.file))} --dry-run`,
+        `${node} applies ${visible(applied.file)}, which may open within seconds what was revoked after the backup. Review the files there.`,
     )
     const path = before.records.find(isOwn)?.applied.file || own?.applied.file
     if (!path) return notes
@@ -47,19 +47,22 @@ export async function watchFiles({ tables, appliedFiles, config }: Cluster): Pro
 }
 
 /** Describes what a step opens that is closed in all of `states`. */
-function openedBy(step: Step, states: readonly OpenItems[]): string[] {
-  const line = (what: string, file: string, command: string) =>
-    visible(
-      `Open again: ${what}, once ${file} is applied; the backup does not allow it. If it was revoked since, remove it from the file, or then run: isthmus ${command}`,
+function openedBy(step: Step, states: readonly OpenItems[]): AdviceText[] {
+  const line = (what: string, file: string, command: AdviceText) =>
+    withCommands(
+      visible(
+        `Open again: ${what}, because ${file} lists it; the backup does not allow it. If it was revoked since, remove it from the file, and run: ${plainText(command)}`,
+      ),
+      commandsIn(command),
     )
   if (step.kind === 'share') {
     const { key, app, caller, file } = step.item
     if (states.some(each => each.shares[key]?.isOpen)) return []
-    return [line(`${caller} may call ${app}`, file, `unshare ${app} --with ${shellWord(caller)}`)]
+    return [line(`${caller} may call ${app}`, file, isthmus`unshare ${app} --with ${caller}`)]
   }
   if (step.kind !== 'import') return []
   const { target, terms, file } = step.item
   return [...new Set([...step.callers, ...(terms.listen ? [hostService] : [])])]
     .filter(caller => !states.some(each => storedImport(each, target, terms)?.callers.includes(caller)))
-    .map(caller => line(`${caller} may call ${target}`, file, `unimport ${shellWord(target)} --for ${shellWord(caller)}`))
+    .map(caller => line(`${caller} may call ${target}`, file, isthmus`unimport ${target} --for ${caller}`))
 }

@@ -65,6 +65,7 @@ t.test('any agent tells the traffic of the proxies of all hosts', async t => {
       destination: 'api',
       text: 'Calls from web to api are denied: no intention allows them.',
       advice: 'See why: isthmus why web api',
+      commands: [['isthmus', 'why', 'web', 'api']],
     },
   )
 

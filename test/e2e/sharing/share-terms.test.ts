@@ -29,7 +29,7 @@ const [past, future] = ['2020-01-01T00:00:00Z', '2999-01-01T00:00:00Z']
 await t.test('a denial keeps the expiry and limits for a later allow', async t => {
   await cli('share books --with web@east --rate 5/s --for 30d')
   const shared = await row('books')
-  const { Renewal: _renewal, Paths: _paths, Methods: _methods, ...restrictions } = shared
+  const { Renewal: _renewal, Command: _command, Paths: _paths, Methods: _methods, ...restrictions } = shared
   for (const allow of [() => write('books', {}), () => cli('share books --with web@east')]) {
     await write('books', { Action: 'deny' })
     t.strictSame(await row('books'), { ...restrictions, State: 'denied', Access: 'denied' })
@@ -77,7 +77,7 @@ await t.test('a renewal by file keeps the limits, and says how to restore the ex
   const advice = 'does not restore the export of films to east; run: isthmus share films --with web@east'
   t.match((await withFile('whatif', renewal)).stdout, advice)
   const address = `--http-addr 127.0.0.1:${west.ports.http}`
-  t.match((await withFile(`config write ${address}`, renewal)).stderr, advice.replace('share', `share ${address}`))
+  t.match((await withFile(`config write ${address}`, renewal)).stderr, `${advice} ${address}`)
   await cli('share films --with web@east')
   t.has(await row('films'), { Access: 'all', Exported: true, ExpiresAt: future, Limits: '5/s' })
   await write('films', { ExpiresAt: past })

@@ -63,3 +63,9 @@ await t.test('an error has the words of its commands', async t => {
   t.strictSame(readCommandsHeader(Object.fromEntries(headers)), [['isthmus', 'share']], 'the header has them')
   t.match((await run('guest create acme')).stderr, `--caller NAME=@FILE --http-addr ${agent.url}\n`, 'the flags follow the command')
 })
+
+await t.test('why sends its commands only on request, because the CLI of 0.4.0 refuses an unknown field', async t => {
+  const ask = async (more: string) => (await fetch(`${agent.url}/v1/isthmus/why?source=web&destination=api${more}`)).json()
+  t.equal(((await ask('')) as { Commands?: unknown }).Commands, undefined, 'by default')
+  t.has(await ask('&commands'), { Commands: [['isthmus', 'sidecar', '--for', 'web']] }, 'on request')
+})

@@ -38,7 +38,9 @@ import { sharingView } from '../../../sharing/sharing-view.ts'
 const limits = { headers: 64, pathLength: 8192 } as const
 
 async function why(call: Call): Promise<Reply> {
-  return json(encode(WhyReport, await whyReport(call)))
+  const report = await whyReport(call)
+  // The CLI of 0.4.0 refuses a report with an unknown field.
+  return json(encode(WhyReport, call.query.has('commands') ? report : { ...report, commands: undefined }))
 }
 
 /** Builds the explanation of a call. Without `token`, it shows nothing of other partitions except their exports. */
@@ -213,7 +215,7 @@ export const whyRoutes: Route[] = [
     needs: permissions(everythingRead),
     what: 'explains a call step by step: source to destination, named as for `isthmus why`, or gateway to url',
     handler: why,
-    takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url'],
+    takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url', 'commands'],
   },
   ...whatifRoutes,
 ]

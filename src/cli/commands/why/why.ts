@@ -33,9 +33,9 @@ export function registerWhy(program: Command, context: CliContext): void {
     const format = checkFormat(flags.format)
     const url = urlQuestionOf(call.args)
     const query = { path: '', ...(url ?? questionOf(call.args)), peer: flags.peer, header: flags.header }
-    const asking = client.json<Record<string, unknown>>('GET', '/v1/isthmus/why', { query: { ...query, commands: 'true' } })
+    const asking = client.json<Record<string, unknown>>('GET', '/v1/isthmus/why', { query: { ...query, extended: 'true' } })
     const answer = await doing('asking why', asking)
-    const decoded = decode(WhyReport, answer)
+    const decoded = decode(WhyReport, answer, { ignores: () => true })
     if (!decoded.ok)
       throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${decoded.issues[0]!.path}`)
     const path = url ? (parseUrl(url.url)?.target ?? '/') : query.path

@@ -7,7 +7,7 @@ import { encode } from '../../../../lib/shape.ts'
 import { requestFacts } from '../../../../mesh/routing/forwarded.ts'
 import { byteString } from '../../../../mesh/match/path.ts'
 import type { RouteFacts } from '../../../../mesh/match/http-facts.ts'
-import { parseServiceName, WhyReport, type ServiceName } from '../../../../mesh/explain/why-report.ts'
+import { BasicWhyReport, parseServiceName, WhyReport, type ServiceName } from '../../../../mesh/explain/why-report.ts'
 import { authorityOf, defaultPorts, parseUrl, type Origin } from '../../../../mesh/explain/edge-admission.ts'
 import { noPod, type Located } from '../../../../mesh/explain/why-kubernetes.ts'
 import { podMeta } from '../../../../mesh/catalog/kubernetes.ts'
@@ -38,9 +38,7 @@ import { sharingView } from '../../../sharing/sharing-view.ts'
 const limits = { headers: 64, pathLength: 8192 } as const
 
 async function why(call: Call): Promise<Reply> {
-  const report = await whyReport(call)
-  // The CLI of 0.4.0 refuses a report with an unknown field.
-  return json(encode(WhyReport, call.query.has('commands') ? report : { ...report, commands: undefined }))
+  return json(encode(call.query.has('extended') ? WhyReport : BasicWhyReport, await whyReport(call)))
 }
 
 /** Builds the explanation of a call. Without `token`, it shows nothing of other partitions except their exports. */
@@ -215,7 +213,7 @@ export const whyRoutes: Route[] = [
     needs: permissions(everythingRead),
     what: 'explains a call step by step: source to destination, named as for `isthmus why`, or gateway to url',
     handler: why,
-    takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url', 'commands'],
+    takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url', 'extended'],
   },
   ...whatifRoutes,
 ]

@@ -19,6 +19,7 @@ import { hex, huffman, index, literal, sizeUpdate, text, type Literal } from './
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const limits = { headerListBytes: 1 << 20, headerCount: 1000 }
 const connectionPreface = 24
+const protocolError = 1
 const compressionError = 9
 
 const name = fc.oneof(
@@ -209,6 +210,8 @@ t.test('a block is a fault for node if and only if it is one for us', async t =>
       const answered = () => client.goaway !== undefined || client.closed || client.heard.some(each => each.type === frames.ping)
       await until('an answer', async () => answered(), undefined, 0)
       client.socket.destroy()
+      // Node 24 ends the connection at a malformed field, before it has decoded the rest of the block.
+      fc.pre(client.goaway !== protocolError)
       const theirs = client.goaway === compressionError
       const ours = !new HpackDecoder(4096).decode(block, 0, block.length, limits)
       if (ours) faulty += 1

@@ -17,6 +17,7 @@ const kinds = [
   'exported-services',
   'jwt-provider',
   'mesh',
+  'sameness-group',
 ] as const
 
 export interface AgentEntries {

@@ -4,13 +4,15 @@
  */
 import { encode, isObject } from '../lib/shape.ts'
 import { type ConfigEntry, configEntryKinds } from '../mesh/config/config-entry.ts'
+import { asWritten } from '../mesh/sharing/group-expansion.ts'
 
 type Json = Record<string, unknown>
 
 export function encodeConfigEntry(entry: ConfigEntry): unknown {
-  const wire = encode(configEntryKinds[entry.kind] as typeof configEntryKinds.mesh, entry as never) as Json
+  const wire = encode(configEntryKinds[entry.kind] as typeof configEntryKinds.mesh, asWritten(entry) as never) as Json
   if (entry.kind === 'service-defaults') return { Kind: entry.kind, Name: entry.name, Protocol: '', ...wire }
   if (entry.kind === 'inline-certificate') return { ...wire, PrivateKey: '' }
+  if (entry.kind === 'sameness-group') return { ...wire, Members: wire['Members'] ?? [] }
   if (entry.kind === 'service-router') return { Routes: null, ...wire }
   if (entry.kind === 'mesh') fill(wire, 'TransparentProxy', { MeshDestinationsOnly: false })
   if (entry.kind === 'ingress-gateway') {

@@ -104,6 +104,8 @@ export interface ShareRow {
   Members?: string[] | undefined
   /** The Host that the app gets from all callers. */
   HostHeader?: string | undefined
+  /** The sameness group that the intention names instead of the peer. For an export without an intention, the one that it names. */
+  Group?: string | undefined
   /** The Kubernetes resource that defines the intention, in the form that kubectl accepts. */
   Resource?: string | undefined
   /** Set if the row is not a share, but a notice that Kubernetes resources cannot share the service with the peer. */

@@ -35,6 +35,7 @@ const configGroups: Record<string, string> = {
   'service-intentions': 'intentions',
   'exported-services': 'exports',
   'imported-services': 'imports',
+  'sameness-group': 'exports',
 }
 
 /** The first row that matches a record applies. */

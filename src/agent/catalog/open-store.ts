@@ -24,6 +24,8 @@ export const appsFormat = 8
 export const namesFormat = 9
 /** The first data format that stores the keys of a peer's instances. */
 export const instanceKeysFormat = 10
+/** The first data format that supports sameness groups, and the failover policies and locality settings of resolvers. */
+export const groupsFormat = 10
 
 /** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
@@ -54,8 +56,9 @@ export const migrations: readonly Migration[] = [
   { format: appsFormat, about: 'apps and imported ports', entry: entry => entry },
   // Earlier builds would ignore an import from all peers, and would drop it when they rewrite its entry.
   { format: namesFormat, about: 'imports from all peers, and origins of imports', entry: entry => entry },
-  // An imported service without keys is called through its gateways, until the peer sends it again.
-  { format: instanceKeysFormat, about: "keys of peers' instances", entry: entry => entry },
+  // An imported service without keys is called through its gateways, until the peer sends it again. Earlier builds would apply the
+  // intention for a sameness group to local callers.
+  { format: instanceKeysFormat, about: "keys of peers' instances, and sameness groups", entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

@@ -37,9 +37,12 @@ export interface Effects extends AccessChanges {
 type Get = EntrySet['get']
 type Change = { kind: ConfigEntryKind; name: string; versions: [before: ConfigEntry | undefined, after: ConfigEntry | undefined] }
 
-/** Returns the part of an entry that a partner's access may depend on. A kind that is not listed counts as a whole. */
+/**
+ * Returns the part of an entry that a partner's access may depend on. A kind that is not listed counts as a whole. A sameness group
+ * counts by the entries that name it (group-changes.ts).
+ */
 function decidingPart(entry: ConfigEntry | undefined): unknown {
-  if (entry === undefined || [...edgeEntryKinds, 'imported-services'].includes(entry.kind)) return undefined
+  if (entry === undefined || [...edgeEntryKinds, 'imported-services', 'sameness-group'].includes(entry.kind)) return undefined
   if (entry.kind === 'service-defaults') return entry.protocol ?? ''
   if (entry.kind === 'proxy-defaults') return entry.config?.['protocol']
   return entry.kind === 'mesh' ? [entry.guests?.domain, entry.http?.incoming] : entry

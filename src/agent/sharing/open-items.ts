@@ -24,6 +24,8 @@ export function openItems(tables: Tables, datacenter: string): OpenItems {
   const entries = tables.configEntries('imported-services').value
   const importsOf = (list: 'services' | 'allPeers') =>
     Object.fromEntries(entries.flatMap(entry => (entry[list] ?? []).map(item => [nameKey(`${item.name}@${entry.name}`), item])))
+  // A file's share does not depend on a sameness group, so one that only a group opens is not there yet.
+  const shares = shareRows(view, tables).filter(row => !row.Group || row.State !== 'active')
   return {
     peers: tables
       .peerings()
@@ -31,7 +33,7 @@ export function openItems(tables: Tables, datacenter: string): OpenItems {
         state === 'DELETING' ? [] : { name, isKubernetes: isKubernetesBuild(peerVersion) },
       ),
     apps: appRows(view, managementAuthorizer).map(({ Name, Node, URL }) => ({ name: Name, node: Node, url: URL })),
-    shares: Object.fromEntries(shareRows(view, tables).map(row => [shareKey(row.Service, `${row.Caller}@${row.Peer}`), openShare(row)])),
+    shares: Object.fromEntries(shares.map(row => [shareKey(row.Service, `${row.Caller}@${row.Peer}`), openShare(row)])),
     imports: importsOf('services'),
     allPeers: importsOf('allPeers'),
     ports: openPorts(tables),

@@ -12,6 +12,7 @@ import { isRevocation } from '../../mesh/sharing/share-state.ts'
 import { type ShareEntry, accessText, grantsAccess } from '../../mesh/sharing/shares.ts'
 import type { Suspension } from '../../mesh/sharing/suspension.ts'
 import { termsLine } from '../../mesh/sharing/terms-line.ts'
+import { groupOf } from '../../mesh/sharing/group-expansion.ts'
 
 export function diffOf(changes: readonly ShareChange[]): Difference[] {
   return changes.flatMap(change => {
@@ -24,7 +25,7 @@ export function diffOf(changes: readonly ShareChange[]): Difference[] {
 function factsOf(entry: ShareEntry): Omit<Statement, 'Kind' | 'Name'>[] {
   if (entry.kind === 'exported-services')
     return entry.services.flatMap(({ name, consumers }) =>
-      consumers.flatMap(({ peer }) => (peer ? { Service: name, Peer: peer, Text: `${name} to ${peer}` } : [])),
+      consumers.flatMap(each => (each.peer ? { Service: name, Peer: each.peer, Text: `${name} to ${each.peer}${groupText(each)}` } : [])),
     )
   if (entry.kind !== 'service-intentions') return settingsOf(entry).map(Text => ({ Service: entry.name, Text }))
   return entry.sources.map(source => {
@@ -35,9 +36,13 @@ function factsOf(entry: ShareEntry): Omit<Statement, 'Kind' | 'Name'>[] {
       Peer: source.peer ?? '',
       Caller: source.name,
       IsDenial: source.action === 'deny',
-      Text: `${source.name}@${source.peer} (${termsLine(requests, quota && `${quota} per instance`, source.expiresAt)})`,
+      Text: `${source.name}@${source.peer} (${termsLine(requests, quota && `${quota} per instance`, source.expiresAt)})${groupText(source)}`,
     }
   })
+}
+
+function groupText(item: object): string {
+  return groupOf(item) ? `, by the sameness group ${groupOf(item)}` : ''
 }
 
 function settingsOf(entry: EntryOf<'service-defaults' | 'service-resolver'>): string[] {

@@ -18,10 +18,11 @@ import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { consumersIn, isExportedToPeer, namesExportedTo } from '../../mesh/routing/exported.ts'
 import { isOfCommand, kubectlName, resourcesOfItem } from '../../mesh/sharing/claims.ts'
-import { type ShareState, expiryOf, hasExpired, wasDenied } from '../../mesh/sharing/share-state.ts'
+import { type ShareState, expiryOf, hasExpired, isRevocation, wasDenied } from '../../mesh/sharing/share-state.ts'
 import { grantsAccess, hasExpiredEarly, renewalAdvice, requestTermsOf, sharedMembers } from '../../mesh/sharing/shares.ts'
 import { type Suspension, resumeAdvice, suspensionText } from '../../mesh/sharing/suspension.ts'
 import type { ShareRow } from '../../wire/shares.ts'
+import { groupOf } from '../../mesh/sharing/group-expansion.ts'
 
 type Visible = Pick<Tables, 'configEntry' | 'configEntries'>
 
@@ -62,10 +63,11 @@ export function shareRows(view: SharingView, visible: Visible, peers?: readonly 
       for (const access of decidedByTargets(name, peer, view)) rows.push(row(name, peer, effectiveColumns(access, view)))
   const listed = new Set([...members, ...rows.map(each => `${nameKey(each.Service)}@${each.Peer}`)])
   for (const { name, consumers } of exports?.services ?? [])
-    for (const { peer } of consumers) {
+    for (const consumer of consumers) {
+      const { peer } = consumer
       if (!isWanted(peer) || listed.has(`${nameKey(name)}@${peer}`)) continue
       listed.add(`${nameKey(name)}@${peer}`)
-      rows.push(row(name, peer))
+      rows.push(row(name, peer, groupColumn(consumer)))
     }
   const exportedMembers = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
   return rows
@@ -130,6 +132,10 @@ function stateOf({ own, isOpen }: NameAccess): ShareState {
   return own.reason === 'expired' && (own.source!.action !== 'deny' || hasExpired(own.source!)) ? 'expired' : 'denied'
 }
 
+function groupColumn(item: object): Partial<ShareRow> {
+  return groupOf(item) ? { Group: groupOf(item) } : {}
+}
+
 function storedColumns(entry: ServiceIntentions, source: IntentionSource): Partial<ShareRow> {
   const { paths, methods } = requestTermsOf(source) ?? {}
   const item = { type: 'source', source } as const
@@ -142,6 +148,7 @@ function storedColumns(entry: ServiceIntentions, source: IntentionSource): Parti
     Command: renewal?.Command,
     ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
     Resource: isOfCommand(entry, item) ? undefined : resourcesOfItem(entry, item).map(kubectlName)[0],
+    ...(!isRevocation(source) && groupColumn(source)),
     Paths: paths,
     Methods: methods,
     RequestsPerSecond: source.limits?.requestsPerSecond,

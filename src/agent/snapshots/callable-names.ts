@@ -18,7 +18,7 @@ export function callableNames(caller: string, builder: SnapshotBuilder, context:
     return (intention ? intention.action : defaultAction) !== 'deny' || entries.some(({ meta }) => meta?.[auditMeta] === 'true')
   }
   const hasAllowedTarget = (service: string) => {
-    const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain }))
+    const compiled = builder.read(readChain(tables, { service, datacenter, trustDomain, localCaller: {} }))
     const targets = compiled.ok ? Object.values(compiled.chain.targets) : []
     return targets.some(each => each.peer !== undefined || each.partition !== tables.partitionName || mayCall(each.service))
   }

@@ -128,7 +128,8 @@ function protocolAsked({ upstream }: Dialled): string {
 function chainOf(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): DiscoveryChain | undefined {
   const { datacenter, tables } = context
   const overrides = { overrideMeshGateway: {}, overrideProtocol: protocolAsked(dialled) }
-  const request = { service: dialled.upstream.destinationName, datacenter, trustDomain: context.ca.trustDomain, overrides }
+  const localCaller = { region: dialled.locality?.region }
+  const request = { service: dialled.upstream.destinationName, datacenter, trustDomain: context.ca.trustDomain, overrides, localCaller }
   const compiled = builder.read(readChain(tables, request))
   return compiled.ok ? compiled.chain : undefined
 }
@@ -168,7 +169,8 @@ function targetOf(
   // As for an upstream that names a peer, the policy in a resolver of the service's name applies.
   const own = peered ? builder.read(context.tables.configEntry('service-resolver', target.service)) : undefined
   const resolver = { connectTimeoutMs, loadBalancer: node.loadBalancer ?? own?.loadBalancer }
-  const traffic = trafficOf({ upstream, client, resolver, peered, locality })
+  const isNearFirst = !peered && prefersNearInstances(target, builder, context)
+  const traffic = trafficOf({ upstream, client, resolver, peered, locality, isNearFirst })
   if (target.peer !== undefined) {
     const found = peerTarget(target.service, target.peer, dialled, builder, context)
     return found && { ...found, ...traffic }
@@ -189,6 +191,13 @@ function targetOf(
   const spiffeIds = [serviceId(context.ca.trustDomain, datacenter, spelling, partition)]
   const isApp = instances.some(each => isManaged(each.service))
   return { service, peer: '', protocol: '', sni, spiffeIds, endpoints, ...traffic, ...(isApp && { waitsLong: true }) }
+}
+
+/** Reads `PrioritizeByLocality` from the resolver of a local target, or else from proxy-defaults. */
+function prefersNearInstances({ service, partition }: ChainTarget, builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
+  if (partition !== tables.partitionName) return false
+  const own = builder.read(tables.configEntry('service-resolver', service))?.prioritizeByLocality?.mode
+  return (own || builder.read(tables.configEntry('proxy-defaults', 'global'))?.prioritizeByLocality?.mode) === 'failover'
 }
 
 /** Resources made from a chain. Reusing the objects avoids hashing them again (snapshot-builder.ts). */

@@ -53,7 +53,8 @@ export function addEdgeGateway(instance: CheckServiceNode, builder: SnapshotBuil
     const dialled = { upstream, proxy, client, locality: localityOf(instance) }
     builder.part(part => {
       if (partition !== undefined) return addInPartition({ name, service, partition }, undefined, dialled, part, context)
-      const compiled = part.read(readChain(tables, { service, datacenter, trustDomain: ca.trustDomain }))
+      const localCaller = { region: dialled.locality?.region }
+      const compiled = part.read(readChain(tables, { service, datacenter, trustDomain: ca.trustDomain, localCaller }))
       if (compiled.ok) addChain(compiled.chain, undefined, dialled, part, context)
     })
   }

@@ -28,6 +28,7 @@ import type { Reading } from '../catalog/tables/topics.ts'
 import { addDirectUpstream } from './captured-addresses.ts'
 import { podOf } from './pod-self.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { failsOver } from '../catalog/entries/chains.ts'
 
 export interface ServicePort extends ClusterPort {
   partition: string
@@ -177,9 +178,11 @@ function groupOf({ service, isFurther, routesByPort }: PodTarget, port: number):
 
 /** True if config entries configure routing for the service. Such routing overrides the Kubernetes Service's choice of endpoint. */
 function hasRouting(service: string, source: ForeignTables, builder: SnapshotBuilder): boolean {
-  const { redirect, failover, defaultSubset, loadBalancer } = builder.read(source.configEntry('service-resolver', service)) ?? {}
+  const { redirect, defaultSubset, loadBalancer } = builder.read(source.configEntry('service-resolver', service)) ?? {}
   const entries = (['service-router', 'service-splitter'] as const).map(kind => builder.read(source.configEntry(kind, service)))
-  return [redirect, defaultSubset, loadBalancer, ...entries].some(Boolean) || Object.keys(failover ?? {}).length > 0
+  return (
+    [redirect, defaultSubset, loadBalancer, ...entries].some(Boolean) || builder.read(source.read(tables => failsOver(tables, service)))
+  )
 }
 
 /** Selects endpoints like kube-proxy: topology hints apply only if every endpoint has them, and some match the caller. */

@@ -41,6 +41,7 @@ import { omitsCerts } from '../../mesh/config/forwarded-certs.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { sidecarSourceAddress, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import { withoutHostSource } from '../../mesh/snapshot/without-host-source.ts'
+import { failsOver } from '../catalog/entries/chains.ts'
 
 export function addSidecar(registered: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const instance = withPending(registered, context.tables, builder)
@@ -122,7 +123,7 @@ function sidecarSelf(
   const consumerExports = sidecarExports(service, builder, context)
   const inboundPartitions = builder.read(callingPartitions(tables, service, clusterOf(context)))
   const gatewayRestarts = inboundPeers.length + inboundPartitions.length === 0 ? [] : builder.read(tables.gatewayRestarts())
-  const hasFailover = Object.keys(builder.read(tables.configEntry('service-resolver', service))?.failover ?? {}).length > 0
+  const hasFailover = builder.read(failsOver(tables, service))
   const mesh = builder.read(tables.configEntry('mesh', 'mesh'))
   const peerLimits = mesh?.peerLimits ? [...new Set(inboundPeers.flatMap(peer => limitOfPeer(mesh.peerLimits, peer) ?? []))] : []
   const localRequestTimeoutMs = timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs)

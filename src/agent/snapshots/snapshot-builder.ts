@@ -29,6 +29,7 @@ export type SnapshotTables = Pick<
   | 'gatewayRestarts'
   | 'configEntry'
   | 'configEntries'
+  | 'defaultGroup'
   | 'exportsFor'
   | 'indexOf'
   | 'protocol'

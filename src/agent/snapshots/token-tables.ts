@@ -48,6 +48,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     gatewayRestarts: () => tables.gatewayRestarts(),
     configEntry: (kind, name) => tables.configEntry(kind, name),
     configEntries: tables.configEntries.bind(tables),
+    defaultGroup: () => tables.defaultGroup(),
     exportsFor: peer => tables.exportsFor(peer),
     indexOf: given => tables.indexOf(given),
     protocol: service => tables.protocol(service),

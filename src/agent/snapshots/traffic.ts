@@ -25,6 +25,8 @@ export interface TrafficSources {
   peered: boolean
   /** Locality of the caller, if known. */
   locality: Locality | undefined
+  /** True if `PrioritizeByLocality` has the mode `failover` for this upstream. */
+  isNearFirst?: boolean
 }
 
 const weak = { weak: true }
@@ -34,10 +36,11 @@ type Traffic = Pick<
   'connectTimeoutMs' | 'requestTimeoutMs' | 'balance' | 'limits' | 'passiveHealthCheck' | 'tcpMultiplexing' | 'hasOwnPolicy'
 >
 
-export function trafficOf({ upstream, client, resolver, peered, locality }: TrafficSources): Traffic {
+export function trafficOf({ upstream, client, resolver, peered, locality, isNearFirst }: TrafficSources): Traffic {
   const traffic: Traffic = { connectTimeoutMs: connectTimeoutMs(upstream, client, resolver?.connectTimeoutMs) }
   if (resolver?.requestTimeoutMs) traffic.requestTimeoutMs = Math.max(0, resolver.requestTimeoutMs)
-  const balance = balanceOf(resolver?.loadBalancer, upstream.config, locality)
+  const isNear = isNearFirst || upstream.config?.['prioritize_by_locality'] === 'failover'
+  const balance = balanceOf(resolver?.loadBalancer, upstream.config, isNear ? locality : undefined)
   if (balance) traffic.balance = balance
   if (peered && resolver?.loadBalancer?.policy) traffic.hasOwnPolicy = true
   const { config = {} } = upstream
@@ -101,14 +104,10 @@ function outlierOf(check: PassiveHealthCheck, peered: boolean): OutlierLimits {
   return OutlierLimits.parse(given)
 }
 
-/**
- * Builds the load balancing settings. Two options of an upstream's Config are extensions: `slow_start_ms`, and `prioritize_by_locality`
- * (`failover`), which Consul accepts only in a resolver of its enterprise edition.
- */
-export function balanceOf(given: LoadBalancer | undefined, config?: Upstream['config'], locality?: Locality): Balance | undefined {
+/** Builds the load balancing settings. Instances in the locality `near` are preferred. `slow_start_ms` in an upstream's Config is an extension. */
+export function balanceOf(given: LoadBalancer | undefined, config?: Upstream['config'], near?: Locality): Balance | undefined {
   const slowStartMs = numberOf(config?.['slow_start_ms']) ?? 0
   const policy = balancePolicies.find(each => each === given?.policy)
-  const near = config?.['prioritize_by_locality'] === 'failover' ? locality : undefined
   if (policy === undefined && slowStartMs === 0 && near === undefined) return undefined
   const { ringHashConfig: ring, leastRequestConfig: least, hashPolicies = [] } = given ?? {}
   return Balance.parse({

@@ -50,10 +50,11 @@ import { exportedChain } from '../catalog/partition-exports.ts'
 import { addChain } from './chains.ts'
 import { clusterOf } from './place.ts'
 import { upstreamIn } from './traffic.ts'
-import { hasExpired } from '../../mesh/sharing/share-state.ts'
+import { hasExpired, isRevocation } from '../../mesh/sharing/share-state.ts'
 import { CalledName, calledSources } from '../../mesh/authorization/called-name.ts'
-import { EffectiveAccess, sourcesFrom } from '../../mesh/authorization/effective-access.ts'
+import { EffectiveAccess, originKey, sourcesFrom } from '../../mesh/authorization/effective-access.ts'
 import { names } from '../../mesh/snapshot/resource-names.ts'
+import { asWritten, groupOf } from '../../mesh/sharing/group-expansion.ts'
 
 /** Live peering state, which the stored records lack. */
 export interface PeeringFacts {
@@ -89,9 +90,10 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     partition: tables.partitionName,
     indexOf: (kind, name) => indexOf(context, kind, name),
     intentionsEntry: service => intentionsEntry(context, service),
+    groupOf: source => groupOfSource(context, source),
     calledName: name => new CalledName(calledSources(tables.configEntry('service-intentions', name).value)),
     expiredShare: (service, caller) => expiredShare(context, service, caller),
-    chain: service => readChain(tables, { service, datacenter, trustDomain }).value,
+    chain: (service, localCaller) => readChain(tables, { service, datacenter, trustDomain, localCaller }).value,
     caller: undefined,
     peer: name => peerFacts(name, context, peerings),
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
@@ -186,7 +188,13 @@ function indexOf({ tables }: SnapshotContext, kind: ConfigEntryKind, name: strin
 /** The intentions as the API shows them. */
 function intentionsEntry({ tables }: SnapshotContext, service: string): IntentionsEntry | undefined {
   const entry = tables.configEntry('service-intentions', service).value
-  return entry && (encode(ServiceIntentions, entry) as IntentionsEntry)
+  return entry && (encode(ServiceIntentions, asWritten(entry)) as IntentionsEntry)
+}
+
+function groupOfSource({ tables }: SnapshotContext, { name, peer = '', destination }: Intentions['sources'][number]): string | undefined {
+  const { sources = [] } = tables.configEntry('service-intentions', destination).value ?? {}
+  const found = sources.find(each => each.name === name && originKey(each) === peer)
+  return found && !isRevocation(found) ? groupOf(found) : undefined
 }
 
 function expiredShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['expiredShare']> {

@@ -240,7 +240,7 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
   const cells = rows.map(row => [
     row.Service,
     row.Caller ? `${row.Caller}@${row.Peer}` : `(${row.Peer})`,
-    `${row.Access}${shareStateOf(row) === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}`,
+    `${row.Access}${shareStateOf(row) === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}${row.Group ? ` (sameness group ${row.Group})` : ''}`,
     [row.Limits, row.PeerLimits && `peer: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',
     row.ExpiresAt || 'never',
   ])

@@ -9,6 +9,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import type { ResourceKind } from '../resources/kinds.ts'
 import { accessLines, shortened } from '../../wire/access-report.ts'
+import { withGroupsExpanded } from '../../agent/sharing/group-changes.ts'
 
 /** Runs a write of config entries for the resource `source` (`NAMESPACE/NAME`). The report follows in the background. */
 export async function writeEntries<T>(
@@ -18,10 +19,11 @@ export async function writeEntries<T>(
   operation: string,
   write: () => Promise<T>,
 ): Promise<T> {
-  const changes: CommittedChange[] = []
+  const committed: CommittedChange[] = []
   try {
-    return await asResource(source, operation, write, changes)
+    return await asResource(source, operation, write, committed)
   } finally {
+    const changes = withGroupsExpanded(committed, scope.parts.tables)
     scope.enforcement.written(kind, source, changes)
     report(scope, kind, source, changes).catch((error: unknown) =>
       scope.cluster.logger.warn({ resource: source, error: messageOf(error) }, 'cannot report the effect of a resource on partners'),

@@ -66,6 +66,7 @@ export function routedEntries(get: EntrySet['get'], place: { partition: string; 
     resolver: (name: string) => get('service-resolver', name),
     serviceDefaults: (name: string) => get('service-defaults', name),
     proxyDefaults: () => get('proxy-defaults', 'global'),
+    samenessGroup: (name: string) => get('sameness-group', name),
   }
   const chains = new Map<string, DiscoveryChain | undefined>()
   return {
@@ -139,6 +140,11 @@ export class PartnerAccess {
     if (restricting.length === 2 && (isRepeated() || coversShare(route, atName!, atTarget!))) restricting.pop()
     return { target, match, isFailover, editsRequests, plan, atTarget, rules, restricting, isOpen }
   }
+}
+
+/** True if a call passes at the name's own sidecars, on a route, or after a failover. */
+export function passesAnywhere({ own, isOpen, failovers }: NameAccess): boolean {
+  return own.requests !== 'none' || isOpen || failovers.some(each => each.isOpen)
 }
 
 /** Returns the permissions whose requests pass. In audit mode, that includes the denying ones. */

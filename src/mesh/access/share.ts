@@ -31,6 +31,7 @@ import {
   requestTermsOf,
   revocationOf,
 } from '../sharing/shares.ts'
+import { groupOf } from '../sharing/group-expansion.ts'
 
 export function share(entries: ShareEntries, services: readonly string[], callers: readonly PeerCaller[], terms: ShareTerms): ShareEntry[] {
   let exports = entries.exports ?? ExportedServices.parse({ kind: 'exported-services', name: entries.partition })
@@ -169,9 +170,10 @@ function wouldBeWidened({ action, jwt, http = {} }: Permission, { paths, methods
   )
 }
 
-/** Adds an export under the service's own name, even if `*` already exports it, because the wildcard may be removed later. */
+/** Adds an export under the service's own name, even if `*` or a sameness group already exports it, because that may end later. */
 function withExport(entry: ExportedServices, service: string, peer: string): ExportedServices {
-  if (entry.services.some(row => isSameName(row.name, service) && row.consumers.some(each => each.peer === peer))) return entry
+  if (entry.services.some(row => isSameName(row.name, service) && row.consumers.some(each => each.peer === peer && !groupOf(each))))
+    return entry
   const at = entry.services.findIndex(each => isSameName(each.name, service))
   const row = { name: service, ...entry.services[at], consumers: [...(entry.services[at]?.consumers ?? []), { peer }] }
   return { ...entry, services: at < 0 ? [...entry.services, row] : entry.services.with(at, row) }

@@ -13,21 +13,23 @@ import {
   isCaller,
   revocationOf,
   sharedMembers,
+  withIntentions,
   type PeerCaller,
   type ShareEntries,
   type ShareEntry,
 } from '../sharing/shares.ts'
 import { isInAuditMode } from '../authorization/intention-sources.ts'
-import { PartnerAccess, type NameAccess } from './partner-access.ts'
+import { PartnerAccess, passesAnywhere } from './partner-access.ts'
+import { asWritten } from '../sharing/group-expansion.ts'
 
 /**
- * Revokes the access of callers, by service. A caller with an empty name stands for the whole peer. A caller that a wildcard or a route
- * would still let through gets a revocation: a denial that also holds in audit mode.
+ * Revokes the access of callers, by service. A caller with an empty name stands for the whole peer. A caller that a wildcard, a route or a
+ * sameness group would still let through gets a revocation: a denial that also holds in audit mode.
  */
 export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, readonly PeerCaller[]>): ShareEntry[] {
   const changed = new Map([...revoked].map(([service, callers]) => [nameKey(service), withoutShares(entries, service, callers)]))
   const before = new PartnerAccess(entries)
-  const present = () => new PartnerAccess({ ...entries, intentions: name => changed.get(nameKey(name)) ?? entries.intentions(name) })
+  const present = () => new PartnerAccess(withIntentions(entries, changed))
   const isMember = (service: string) => membersOf(entries, entries.resolver(service)?.redirect?.service ?? '').includes(service)
   for (const [service, callers] of revoked) {
     // A member is shared by its export alone.
@@ -49,7 +51,7 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
 
 /** Removes the callers' shares, and turns their denials into revocations if audit mode would let them through. */
 function withoutShares(entries: ShareEntries, service: string, callers: readonly PeerCaller[]): ServiceIntentions {
-  const entry = entries.intentions(service) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: service })
+  const entry = asWritten(entries.intentions(service)) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: service })
   const sources = entry.sources.flatMap((source): StoredSource | [] => {
     if (!callers.some(each => (each.name === '' ? each.peer === source.peer : isCaller(source, each)))) return source
     if (wasDenied(source)) return revocationOf({ name: source.name, peer: source.peer! })
@@ -61,13 +63,12 @@ function withoutShares(entries: ShareEntries, service: string, callers: readonly
 
 /** Returns the names that need a revocation, once the shares of `revoked` are removed. */
 function deniedNames({ name, peer }: PeerCaller, service: string, before: PartnerAccess, after: PartnerAccess): string[] {
-  const passes = ({ own, isOpen, failovers }: NameAccess) => own.requests !== 'none' || isOpen || failovers.some(each => each.isOpen)
   const passing = after
     .ofOrigin({ peer }, service)
-    .filter(passes)
+    .filter(passesAnywhere)
     .map(each => each.caller)
   if (name === '') return passing.length > 0 ? ['*'] : []
-  if (passes(after.of({ name, peer }, service)) || passing.some(each => isSameName(each.name, name))) return [name]
+  if (passesAnywhere(after.of({ name, peer }, service)) || passing.some(each => isSameName(each.name, name))) return [name]
   if (name !== '*') return []
   // The removed wildcard may have held back callers with a share of all services, or of a route's target.
   const wasHeldBack = (caller: Caller) => {
@@ -101,18 +102,15 @@ function withNeededExports(entries: ShareEntries, after: PartnerAccess, service:
 
 /** Replaces the expired sources by denials, and removes their exports. The denials record the members that `former` exports. */
 export function expire(entries: ShareEntries, service: string, nowMs: number, former = entries): ShareEntry[] {
-  const entry = entries.intentions(service)
+  const entry = asWritten(entries.intentions(service))
   if (entry === undefined) return []
   const next = {
     ...entry,
     sources: entry.sources.map(each => deniedIfExpired(each, nowMs, sharedMembers(former, service, each.peer ?? ''))),
   }
-  const after = new PartnerAccess(
-    { ...entries, intentions: name => (isSameName(name, service) ? next : entries.intentions(name)) },
-    { nowMs },
-  )
+  const after = new PartnerAccess(withIntentions(entries, new Map([[nameKey(service), next]])), { nowMs })
   let { exports } = entries
-  for (const { name, peer } of entry.sources.filter(each => expiryMsOf(each) <= nowMs))
+  for (const { name, peer } of entry.sources.filter(each => each.peer && expiryMsOf(each) <= nowMs))
     exports &&= withNeededExports({ ...entries, exports }, after, service, { name, peer: peer! })
   return [...(exports ? [exports] : []), next]
 }

@@ -26,6 +26,7 @@ export function readPermissions(kind: ConfigEntryKind, name: string): Permission
       return [{ resource: 'service', access: 'read', name }]
     case 'exported-services':
     case 'imported-services':
+    case 'sameness-group':
     case 'jwt-provider':
     case 'http-route':
     case 'tcp-route':
@@ -35,9 +36,13 @@ export function readPermissions(kind: ConfigEntryKind, name: string): Permission
   }
 }
 
-/** A caller that may write any service may read all JWT providers, because its sidecar checks tokens with them. */
+/**
+ * A caller that may write any service may read all JWT providers, because its sidecar checks tokens with them. A caller that may read any
+ * service or intention may read all sameness groups, because they give those entries their meaning.
+ */
 export function mayReadEntry(authorizer: Authorizer, kind: ConfigEntryKind, name: string): boolean {
   if (kind === 'jwt-provider' && authorizer.allowsAny('service', 'write')) return true
+  if (kind === 'sameness-group' && (authorizer.allowsAny('service', 'read') || authorizer.allowsAny('intention', 'read'))) return true
   return readPermissions(kind, name).every(each => isGranted(authorizer, each))
 }
 

@@ -8,6 +8,7 @@ import { precedenceOf } from '../config/intention.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
 import { plainHeaderMatch } from '../match/header-match.ts'
 import { hasExpired, type StoredSource, isRevocation } from '../sharing/share-state.ts'
+import { groupAsPeer } from '../config/sameness-group.ts'
 
 type Source = Intentions['sources'][number]
 type EntrySettings = Pick<ServiceIntentions, 'name' | 'jwt'> & { isAudited: boolean }
@@ -53,10 +54,12 @@ function settingsOf(entry: ServiceIntentions): EntrySettings {
 }
 
 function sourceOf(stored: StoredSource, entry: EntrySettings): Source {
-  const { partition, beforeExpiry: _terms, isRevoked: _mark, ...source } = stored
+  const { partition, beforeExpiry: _terms, isRevoked: _mark, viaGroup: _group, ...source } = stored
   return {
     ...source,
     ...(partition && { peer: names.partitionSource(partition) }),
+    // An entry that was not expanded must not grant a group's access to local callers.
+    ...(source.samenessGroup && { peer: groupAsPeer(source.samenessGroup) }),
     ...(source.permissions && { permissions: source.permissions.map(withPlainHeaders) }),
     destination: entry.name,
     precedence: precedenceOf(source.name, entry.name),

@@ -11,7 +11,8 @@ import { ImportedServices } from './imported-services.ts'
 import { ServiceIntentions } from './intention-entry.ts'
 import { JwtProvider } from './jwt-provider.ts'
 import { PeerLimit, RateLimits } from './quotas.ts'
-import { ServiceResolver, ServiceRouter, ServiceSplitter } from './routing-entry.ts'
+import { FailoverPolicy, PrioritizeByLocality, ServiceResolver, ServiceRouter, ServiceSplitter } from './routing-entry.ts'
+import { SamenessGroup } from './sameness-group.ts'
 import { TerminatingGateway } from './terminating-entry.ts'
 import { AccessLogs, Expose, MeshGatewayMode, TransparentProxy } from './proxy-settings.ts'
 import { isPartitionKey } from './entry-partition.ts'
@@ -85,8 +86,8 @@ export const ProxyDefaults = z.object({
   expose: Expose.default({}),
   accessLogs: AccessLogs.default({}),
   envoyExtensions: z.array(envoyExtension).optional(),
-  failoverPolicy: z.object({ mode: z.string().optional(), regions: z.array(z.string()).optional() }).optional(),
-  prioritizeByLocality: opaque.optional(),
+  failoverPolicy: FailoverPolicy.optional(),
+  prioritizeByLocality: PrioritizeByLocality.optional(),
   ...indexes,
 })
 export type ProxyDefaults = z.infer<typeof ProxyDefaults>
@@ -158,6 +159,7 @@ export const configEntryKinds = {
   'exported-services': ExportedServices,
   'imported-services': ImportedServices,
   'service-intentions': ServiceIntentions,
+  'sameness-group': SamenessGroup,
   'service-resolver': ServiceResolver,
   'service-router': ServiceRouter,
   'service-splitter': ServiceSplitter,
@@ -174,8 +176,8 @@ export type ConfigEntryKind = keyof typeof configEntryKinds
 export type EntryOf<K extends ConfigEntryKind> = z.infer<(typeof configEntryKinds)[K]>
 export type ConfigEntry = { [K in ConfigEntryKind]: EntryOf<K> }[ConfigEntryKind]
 
-/** Consul's kinds that isthmus never stores: the first is an enterprise feature, and only Consul's own controller writes the second. */
-export const absentKinds: ReadonlySet<string> = new Set(['sameness-group', 'bound-api-gateway'])
+/** Consul's kinds that isthmus never stores, because only Consul's own controller writes them. */
+export const absentKinds: ReadonlySet<string> = new Set(['bound-api-gateway'])
 
 export function isConfigEntryKind(kind: string): kind is ConfigEntryKind {
   return Object.hasOwn(configEntryKinds, kind)
@@ -199,7 +201,6 @@ export function parseConfigEntry(input: unknown, partition?: string): ParsedConf
   const named = Kind ?? kind
   if (named === undefined) return refuse('bad-request', 'Payload does not contain a kind/Kind key at the top level')
   if (typeof named !== 'string') return refuse('bad-request', 'Kind value in payload is not a string')
-  if (named === 'sameness-group') return refuse('invalid', 'sameness-groups are an enterprise-only feature')
   if (named === 'bound-api-gateway') return refuse('permission-denied', 'Permission denied: only writeable by controller')
   if (named === 'rate-limit')
     return refuse('bad-request', 'isthmus does not support rate limits for its API (the kind rate-limit); remove the entry')

@@ -54,7 +54,7 @@ export const IntentionSource = z.object({
   legacyMeta: z.record(z.string(), z.string()).optional(),
   legacyCreateTime: z.string().optional(),
   legacyUpdateTime: z.string().optional(),
-  /** Parsed only so that the error can name the field. */
+  /** Stands for a source of each member. Only written entries have it (sharing/group-expansion.ts). */
   samenessGroup: z.string().optional(),
 })
 export type IntentionSource = z.infer<typeof IntentionSource>

@@ -22,6 +22,7 @@ export const Intention = z.object({
   sourcePartition: z.string().optional(),
   destinationPartition: z.string().optional(),
   sourcePeer: z.string().optional(),
+  sourceSamenessGroup: z.string().optional(),
   sourceType: z.string().default('consul'),
   action: z.string().optional(),
   permissions: z.array(Permission).optional(),
@@ -63,6 +64,7 @@ export function intentionsOf(entry: ServiceIntentions): Intention[] {
     destinationName: entry.name,
     ...(source.partition && { sourcePartition: source.partition }),
     sourcePeer: source.peer,
+    ...(source.samenessGroup && { sourceSamenessGroup: source.samenessGroup }),
     sourceType: source.type,
     action: source.action,
     permissions: source.permissions,
@@ -74,11 +76,11 @@ export function intentionsOf(entry: ServiceIntentions): Intention[] {
   }))
 }
 
-/** Adds both partitions to an intention for an API response, unless it concerns only `default`. A source in a peer has no partition. */
+/** Adds both partitions to an intention for an API response, unless it concerns only `default`. A source in a peer or a group has no partition. */
 export function withPartitions(intention: Intention, own: string): Intention {
-  const { sourcePartition = own, sourcePeer } = intention
+  const { sourcePartition = own, sourcePeer, sourceSamenessGroup } = intention
   if (own === defaultPartition && sourcePartition === own) return intention
-  return { ...intention, ...(!sourcePeer && { sourcePartition }), destinationPartition: own }
+  return { ...intention, ...(!sourcePeer && !sourceSamenessGroup && { sourcePartition }), destinationPartition: own }
 }
 
 /** The intentions of all entries, by precedence. */

@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
-import { HeaderMatch, HeaderModifiers, indexes, LoadBalancer, opaque } from './entry-members.ts'
+import { HeaderMatch, HeaderModifiers, indexes, LoadBalancer } from './entry-members.ts'
 
 /** `namespace` is parsed only so that the error can name it. Without `partition`, the service is in the entry's partition. */
 const tenancy = { namespace: z.string().optional(), partition: z.string().optional() }
@@ -21,12 +21,19 @@ export const FailoverTarget = z.object({
 })
 export type FailoverTarget = z.infer<typeof FailoverTarget>
 
+/** `regions` lists the preferred regions for the mode `order-by-locality`, after the caller's own. */
+export const FailoverPolicy = z.object({ mode: z.string().optional(), regions: z.array(z.string()).optional() })
+export type FailoverPolicy = z.infer<typeof FailoverPolicy>
+
+export const PrioritizeByLocality = z.object({ mode: z.string().optional() })
+export type PrioritizeByLocality = z.infer<typeof PrioritizeByLocality>
+
 export const ResolverFailover = z.object({
   service: z.string().optional(),
   serviceSubset: z.string().optional(),
   datacenters: z.array(z.string()).optional(),
   targets: z.array(FailoverTarget).optional(),
-  policy: z.object({ mode: z.string().optional(), regions: z.array(z.string()).optional() }).optional(),
+  policy: FailoverPolicy.optional(),
   samenessGroup: z.string().optional(),
   ...tenancy,
 })
@@ -39,7 +46,7 @@ export const ServiceResolver = z.object({
   subsets: z.record(z.string(), ResolverSubset).optional(),
   redirect: FailoverTarget.extend({ samenessGroup: z.string().optional() }).optional(),
   failover: z.record(z.string(), ResolverFailover).optional(),
-  prioritizeByLocality: opaque.optional(),
+  prioritizeByLocality: PrioritizeByLocality.optional(),
   connectTimeoutMs: duration('ConnectTimeout').optional(),
   requestTimeoutMs: duration('RequestTimeout').optional(),
   loadBalancer: LoadBalancer.optional(),

@@ -23,7 +23,7 @@ const ofSource = new Set(['Precedence', 'Type', 'Namespace', 'LegacyID', 'Legacy
 /** Replaces the source if the entry has it already. */
 export function entryWithSource(entry: IntentionsEntry | undefined, destination: string, source: IntentionsSource): string {
   const isOther = (each: IntentionsSource) =>
-    each.Name !== source.Name || (each.Peer ?? '') !== (source.Peer ?? '') || each.Partition !== source.Partition
+    each['SamenessGroup'] || each.Name !== source.Name || (each.Peer ?? '') !== (source.Peer ?? '') || each.Partition !== source.Partition
   const others = (entry?.Sources ?? []).filter(isOther).map(each => without(each, ofSource))
   return JSON.stringify({
     Kind: 'service-intentions',

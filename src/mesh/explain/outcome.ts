@@ -121,7 +121,8 @@ export class Outcomes {
     const key = `${caller}/${service}`
     let chainRouting = this.#routings.get(key)
     if (chainRouting === undefined) {
-      const compiled = compileChain({ service, datacenter: this.#context.datacenter, trustDomain: ownDomain }, this.#entries)
+      const localCaller = caller === 'own' ? {} : undefined
+      const compiled = compileChain({ service, datacenter: this.#context.datacenter, trustDomain: ownDomain, localCaller }, this.#entries)
       if (compiled.ok) {
         const chain = chainFor[caller](compiled.chain)
         chainRouting = { chain, routing: compileRouting(chain, []) }

@@ -39,8 +39,8 @@ export interface AuthorizedCall {
 
 type Source = Intentions['sources'][number]
 /** The config entries that intentions come from. */
-interface Entries {
-  indexOf(kind: 'service-intentions', name: string): number | undefined
+interface Entries extends Pick<WhyScene, 'groupOf'> {
+  indexOf(kind: 'service-intentions' | 'sameness-group', name: string): number | undefined
   intentionsEntry(service: string): IntentionsEntry | undefined
 }
 
@@ -61,6 +61,10 @@ export function explainIntentions(
   const rules = intentions.sources.map(source => ruleView(source, { caller, decision, view, facts, entries }))
   const decides = rules.find(rule => rule.decides)
   const from: Provenance[] = decides ? [{ entry: decides.entry, index: decides.index }] : []
+  const source = decides && intentions.sources[rules.indexOf(decides)]
+  const group = source && entries.groupOf?.(source)
+  const ofGroup = group ? [`the intention names the sameness group ${group}`] : []
+  if (group) from.push({ entry: `sameness-group/${group}`, index: entries.indexOf('sameness-group', group) ?? 0 })
   const about = { caller, service, decides, view, plan, entry: entries.intentionsEntry(service) }
   const code = decisionCode(decision)
   const { text, next } = describeDecision(decision, about)
@@ -79,7 +83,7 @@ export function explainIntentions(
     step: 'intentions',
     state: decision.allow ? (decision.audited ? 'warning' : 'ok') : 'failed',
     ...(code ? { code } : {}),
-    text: [`${scope}${text}`, ...(principal && decision.allow ? termsOf(plan, principal, facts) : [])].join('; '),
+    text: [`${scope}${text}`, ...ofGroup, ...(principal && decision.allow ? termsOf(plan, principal, facts) : [])].join('; '),
     ...(from.length > 0 ? { from } : {}),
     intentions: rules,
     ...(next === '' ? {} : { next }),

@@ -52,7 +52,7 @@ export function explainWay(
   const steps: WhyStep[] = []
   let to = { service, partition: partition ?? '' }
   if (partition === undefined) {
-    const compiled = scene.chain(service)
+    const compiled = scene.chain(service, {})
     const target = compiled.ok ? redirectToPartition(compiled.chain) : undefined
     if (target === undefined) return explainRoute(service, compiled, plan, request, entry => provenanceOf(entry, scene))
     to = { service: target.service, partition: target.partition }

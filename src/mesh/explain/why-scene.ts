@@ -5,8 +5,8 @@ import type { ConfigEntryKind } from '../config/config-entry.ts'
 import type { Freshness } from '../peering/freshness.ts'
 import type { Peering, PeeringState } from '../peering/peering.ts'
 import type { GatewayPlan, SidecarPlan } from '../plan/plan.ts'
-import type { CompiledChain } from '../routing/discovery-chain-compiler.ts'
-import type { Endpoint } from '../snapshot/snapshot.ts'
+import type { ChainRequest, CompiledChain } from '../routing/discovery-chain-compiler.ts'
+import type { Endpoint, Intentions } from '../snapshot/snapshot.ts'
 import type { PeerCaller } from '../sharing/shares.ts'
 import type { IntentionsEntry } from './entry-with-source.ts'
 import type { EdgeFacts } from './why-edge.ts'
@@ -85,7 +85,9 @@ export interface WhyScene {
   calledName(name: string): CalledName
   /** Describes a running proxy that cannot apply these intentions to the peer's calls to `target`. */
   incapableProxy?: ((name: string, target: string, peer: string) => string | undefined) | undefined
-  chain(service: string): CompiledChain
+  /** Returns the sameness group that a source is derived from. */
+  groupOf?(source: Intentions['sources'][number]): string | undefined
+  chain(service: string, localCaller?: ChainRequest['localCaller']): CompiledChain
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined
   imported(service: string, peer: string): ImportedFacts | undefined

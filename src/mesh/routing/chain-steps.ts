@@ -2,7 +2,8 @@
 import { targetId, type ChainTarget } from './discovery-chain.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import { isSameName } from '../names/service-name.ts'
-import type { FailoverTarget, ResolverFailover, Split } from '../config/routing-entry.ts'
+import type { GroupMember } from '../config/sameness-group.ts'
+import type { FailoverPolicy, FailoverTarget, ResolverFailover, Split } from '../config/routing-entry.ts'
 import { partitionOf } from '../names/partition-name.ts'
 
 export type Target = Pick<ChainTarget, 'service' | 'serviceSubset' | 'datacenter' | 'peer' | 'partition'>
@@ -29,9 +30,34 @@ export function failoverTargets(target: Target, section: ResolverFailover): Targ
   return others.filter(each => targetId(each) !== targetId(target))
 }
 
+/** Returns the service in each member of a sameness group. */
+export function memberTargets(target: Target, service: string | undefined, members: readonly GroupMember[]): Target[] {
+  return members.map(member => applyRedirect(target, { service, ...member }))
+}
+
+/**
+ * Applies the failover policy `order-by-locality`: first the targets in this cluster or in the caller's `region`, then those in the
+ * policy's regions, then all others. Targets of equal rank keep their order.
+ */
+export function inPolicyOrder(
+  targets: readonly Target[],
+  policy: FailoverPolicy | undefined,
+  { region, regionOfPeer }: { region: string | undefined; regionOfPeer: (peer: string) => string | undefined },
+): readonly Target[] {
+  if (policy?.mode !== 'order-by-locality') return targets
+  const preferred = [region, ...(policy.regions ?? [])]
+  const rankOf = ({ peer }: Target) => {
+    const at = peer ? preferred.findIndex(each => each && each === regionOfPeer(peer)) : 0
+    return at < 0 ? preferred.length : at
+  }
+  const ranks = new Map(targets.map(each => [each, rankOf(each)]))
+  return targets.toSorted((a, b) => ranks.get(a)! - ranks.get(b)!)
+}
+
 /**
  * Returns the failover targets that a redirect to a peer inherits from the resolver of the `local` service of the same name. A peer's
- * service is usually not ours of that name, so it inherits them only if the operator has listed it among them.
+ * service is usually not ours of that name, so it inherits them only if the operator has listed it among them. Being a member of
+ * a sameness group does not count.
  */
 export function inheritedFailover(redirected: Target, local: Target, section: ResolverFailover | undefined): Target[] {
   const isRedirected = ({ service, peer }: Target) => peer === redirected.peer && isSameName(service, redirected.service)

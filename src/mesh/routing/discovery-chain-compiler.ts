@@ -4,7 +4,8 @@
  */
 import type { ErrorReason } from '../../lib/errors.ts'
 import { chainProtocol } from '../config/protocol.ts'
-import { failoverTargets, inheritedFailover, mergedSplit, applyRedirect, type Target } from './chain-steps.ts'
+import { groupAsPeer, membersOfGroup, type GroupMember, type SamenessGroup } from '../config/sameness-group.ts'
+import { failoverTargets, inheritedFailover, inPolicyOrder, memberTargets, mergedSplit, applyRedirect, type Target } from './chain-steps.ts'
 import { customizationHash, type Customization } from './customization-hash.ts'
 import type { ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
 import {
@@ -18,7 +19,9 @@ import {
 import type { LoadBalancer } from '../config/entry-members.ts'
 import {
   scaledWeight,
+  type FailoverPolicy,
   type FailoverTarget,
+  type ResolverFailover,
   type ServiceResolver,
   type ServiceRouter,
   type ServiceSplitter,
@@ -37,6 +40,10 @@ export interface ChainEntries {
   resolver(service: string): ServiceResolver | undefined
   serviceDefaults(service: string): ServiceDefaults | undefined
   proxyDefaults(): ProxyDefaults | undefined
+  samenessGroup?(name: string): SamenessGroup | undefined
+  /** The group that sets `DefaultForFailover`. */
+  defaultGroup?(): SamenessGroup | undefined
+  regionOfPeer?(peer: string): string | undefined
 }
 
 export interface ChainRequest {
@@ -44,6 +51,8 @@ export interface ChainRequest {
   datacenter: string
   trustDomain: string
   overrides?: ChainOverrides | undefined
+  /** Set for the calls of the partition's own services. Only those fail over to the default sameness group. */
+  localCaller?: { region?: string | undefined } | undefined
 }
 
 export type CompiledChain = { ok: true; chain: DiscoveryChain } | { ok: false; problem: string; reason?: ErrorReason }
@@ -97,6 +106,8 @@ class ChainCompiler {
   /** The chain has a router or splitter, which only work for HTTP. */
   #needsHttp = false
   #depth = 0
+  /** The resolvers whose redirect to a sameness group is being compiled. The group's local member is not redirected again. */
+  readonly #redirectingToGroup = new Set<ServiceResolver>()
 
   constructor(request: ChainRequest, entries: ChainEntries) {
     this.#request = request
@@ -263,7 +274,9 @@ class ChainCompiler {
       const entry = isForeign ? undefined : this.#entries.resolver(target.service)
       if (seen.includes(id)) throw new InvalidChain(`detected circular resolver redirect: [${[...seen, id].join(' -> ')}]`)
       seen.push(id)
-      const redirected = entry?.redirect && applyRedirect(target, entry.redirect)
+      if (entry?.redirect?.samenessGroup && !this.#redirectingToGroup.has(entry))
+        return { node: this.#groupNode(target, [...redirecting, entry], failover), via: [...via, `service-resolver/${entry.name}`] }
+      const redirected = entry?.redirect && !entry.redirect.samenessGroup && applyRedirect(target, entry.redirect)
       if (redirected && targetId(redirected) !== id) {
         via.push(`service-resolver/${entry.name}`)
         redirecting.push(entry)
@@ -284,25 +297,58 @@ class ChainCompiler {
    * any, it returns undefined. The node and its target have a name of their own, because a route that names the peer gets neither.
    */
   #redirectedNode(target: Target, redirecting: readonly ServiceResolver[]): ChainNode | undefined {
-    // As for a redirect within the cluster, the settings nearest to the target win.
-    const setting = <K extends keyof ServiceResolver>(key: K) => redirecting.findLast(each => each[key])?.[key]
-    const settings = {
-      connectTimeoutMs: setting('connectTimeoutMs'),
-      requestTimeoutMs: setting('requestTimeoutMs'),
-      loadBalancer: setting('loadBalancer'),
-    }
     const { service } = target
     // A local target with another protocol would make the chain invalid.
     const hasSameProtocol = chainProtocol(this.#entries.serviceDefaults(service), this.#entries.proxyDefaults()) === this.#protocol
-    const others = inheritedFailover(target, this.#destination({}, service), this.#entries.resolver(service)?.failover?.['*']).filter(
+    const section = this.#entries.resolver(service)?.failover?.['*']
+    const others = inheritedFailover(target, this.#destination({}, service), section).filter(
       each => hasSameProtocol || this.#isForeign(each),
     )
-    if (others.length === 0 && !Object.values(settings).some(Boolean)) return undefined
-    const id = `${targetId(target)}~${redirecting[0]!.name}`
+    if (others.length === 0 && !Object.values(nearestSettings(redirecting)).some(Boolean)) return undefined
+    return this.#ownNode(this.#target(target, undefined), redirecting, this.#ordered(others, section?.policy))
+  }
+
+  /** Returns the node for a redirect to a sameness group: the first member is its target, and the others are its failover targets. */
+  #groupNode(target: Target, redirecting: readonly ServiceResolver[], failover: boolean): ChainNode {
+    const entry = redirecting.at(-1)!
+    const { service, samenessGroup = '' } = entry.redirect!
+    const members = this.#members(samenessGroup)
+    // Calls to an empty group fail like those to a peer that does not exist.
+    const all = memberTargets(target, service, members.length > 0 ? members : [{ peer: groupAsPeer(samenessGroup) }])
+    const [first, ...others] = this.#ordered(all, undefined)
+    this.#redirectingToGroup.add(entry)
+    const preferred = this.#resolver(first!, true).node
+    const made = this.#targets.get(preferred.resolver!.target)!
+    const own = this.#isForeign(made) ? undefined : this.#entries.resolver(made.service)
+    const node = failover ? preferred : this.#ownNode(made, own ? [...redirecting, own] : redirecting, others)
+    this.#redirectingToGroup.delete(entry)
+    return node
+  }
+
+  #members(name: string): readonly GroupMember[] {
+    const group = this.#entries.samenessGroup?.(name)
+    if (group === undefined) throw new InvalidChain(`there is no sameness-group ${JSON.stringify(name)}; write that entry first`)
+    return membersOfGroup(group, this.#partition)
+  }
+
+  /** Without a mode of its own, a failover has the policy of proxy-defaults. */
+  #ordered(targets: readonly Target[], own: FailoverPolicy | undefined): readonly Target[] {
+    if (targets.length < 2) return targets
+    const policy = own?.mode ? own : this.#entries.proxyDefaults()?.failoverPolicy
+    return inPolicyOrder(targets, policy, {
+      region: this.#request.localCaller?.region,
+      regionOfPeer: peer => this.#entries.regionOfPeer?.(peer),
+    })
+  }
+
+  /** Returns a node and a copy of the target that are named after the first of the redirecting resolvers, and have their settings. */
+  #ownNode(target: ChainTarget, redirecting: readonly ServiceResolver[], others: readonly Target[]): ChainNode {
+    const settings = nearestSettings(redirecting)
+    const id = `${target.id}~${redirecting[0]!.name}`
     const known = this.#nodes.get(`resolver:${id}`)
     if (known !== undefined) return known
     const { requestTimeoutMs, loadBalancer } = settings
-    const made = { ...this.#target(target, undefined), id, connectTimeoutMs: this.#connectTimeout(settings) }
+    const made = { ...target, id, connectTimeoutMs: this.#connectTimeout(settings) }
     this.#targets.set(id, made)
     const resolver = { connectTimeoutMs: made.connectTimeoutMs, target: id, ...(requestTimeoutMs && { requestTimeoutMs }) }
     const node: ChainNode = { type: 'resolver', name: id, resolver, ...(loadBalancer && { loadBalancer }) }
@@ -333,10 +379,21 @@ class ChainCompiler {
     if (entry?.loadBalancer) node.loadBalancer = entry.loadBalancer
     if (failover) return node
     this.#add(node)
-    const { failover: sections = {} } = entry ?? {}
-    const section = Object.hasOwn(sections, serviceSubset) ? sections[serviceSubset] : sections['*']
-    this.#addFailover(node, section ? failoverTargets(target, section) : [])
+    const section = entry ? failoverSection(entry, serviceSubset) : this.#defaultFailover(made)
+    if (section === undefined) return node
+    const targets = section.samenessGroup
+      ? memberTargets(target, section.service, this.#members(section.samenessGroup)).filter(each => targetId(each) !== made.id)
+      : failoverTargets(target, section)
+    this.#addFailover(node, this.#ordered(targets, section.policy))
+    if (targets.length > 0) delete node.resolver!.default
     return node
+  }
+
+  /** Returns the failover of a local service that has no resolver entry. */
+  #defaultFailover(target: ChainTarget): ResolverFailover | undefined {
+    if (!this.#request.localCaller || this.#isForeign(target) || target.external) return undefined
+    const group = this.#entries.defaultGroup?.()
+    return group && { samenessGroup: group.name }
   }
 
   #target(target: Target, entry: ServiceResolver | undefined): ChainTarget {
@@ -458,6 +515,20 @@ class ChainCompiler {
     for (const key of reached) for (const next of nextOf(this.#nodes.get(key)!)) reached.add(next)
     return reached
   }
+}
+
+/** As for a redirect within the cluster, the settings nearest to the target win. */
+function nearestSettings(redirecting: readonly ServiceResolver[]) {
+  const setting = <K extends keyof ServiceResolver>(key: K) => redirecting.findLast(each => each[key])?.[key]
+  return {
+    connectTimeoutMs: setting('connectTimeoutMs'),
+    requestTimeoutMs: setting('requestTimeoutMs'),
+    loadBalancer: setting('loadBalancer'),
+  }
+}
+
+function failoverSection({ failover: sections = {} }: ServiceResolver, subset: string): ResolverFailover | undefined {
+  return Object.hasOwn(sections, subset) ? sections[subset] : sections['*']
 }
 
 function keyOf(node: ChainNode): string {

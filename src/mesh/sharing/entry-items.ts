@@ -8,6 +8,7 @@ import type { IntentionSource } from '../config/intention-entry.ts'
 import type { ServiceResolver } from '../config/routing-entry.ts'
 import { exceptionText } from './import-items.ts'
 import { isMemberSubset } from './share-members.ts'
+import { asWritten } from './group-expansion.ts'
 
 /** The kinds that the `share` and `import` commands write. An entry of any other kind has a single writer. */
 const itemKinds = ['exported-services', 'imported-services', 'service-defaults', 'service-intentions', 'service-resolver'] as const
@@ -19,7 +20,7 @@ export type Item =
   | { type: 'settings'; fields: object }
   | { type: 'meta'; name: string; value: string }
   | { type: 'source'; source: IntentionSource }
-  | { type: 'export'; service: string; peer?: string | undefined; partition?: string | undefined }
+  | { type: 'export'; service: string; peer?: string | undefined; partition?: string | undefined; samenessGroup?: string | undefined }
   | { type: 'member'; name: string; subset: NonNullable<ServiceResolver['subsets']>[string] }
   | { type: 'import'; service: string; caller?: string; host?: string; origin?: string; isForAllPeers?: true }
   | { type: 'exception'; service: string; caller: string; peer: string }
@@ -36,8 +37,11 @@ export function hasItems(entry: ConfigEntry): entry is ItemEntry {
 /** Identifies an item within its entry. These keys are stored. */
 export function itemKey(item: Item): string {
   const parts = (...all: (string | undefined)[]) => [item.type, ...all.map(each => encodeURIComponent(each ?? ''))].join('/')
-  if (item.type === 'source') return parts(item.source.name, item.source.peer, item.source.partition)
-  if (item.type === 'export') return parts(nameKey(item.service), item.peer, item.partition)
+  if (item.type === 'source' || item.type === 'export') {
+    const { peer, partition, samenessGroup } = item.type === 'source' ? item.source : item
+    const name = item.type === 'source' ? item.source.name : nameKey(item.service)
+    return parts(name, peer, partition, ...(samenessGroup ? [nameKey(samenessGroup)] : []))
+  }
   if (item.type === 'exception') return parts(nameKey(item.service), item.caller, item.peer)
   if (item.type === 'import') {
     // The keys that format 8 has stored end after the host.
@@ -48,8 +52,11 @@ export function itemKey(item: Item): string {
 }
 
 export function itemText(item: Item): string {
+  if (item.type === 'source' && item.source.samenessGroup)
+    return `the intention for ${item.source.name} of the sameness group ${item.source.samenessGroup}`
   if (item.type === 'source') return `the intention for ${item.source.name}${item.source.peer ? `@${item.source.peer}` : ''}`
-  if (item.type === 'export') return `the export of ${item.service} to ${item.peer || item.partition}`
+  if (item.type === 'export')
+    return `the export of ${item.service} to ${item.peer || item.partition || `the sameness group ${item.samenessGroup}`}`
   if (item.type === 'exception') return exceptionText({ name: item.service, peer: item.peer }, item.caller)
   if (item.type === 'import' && item.origin) return `the origin ${item.origin} of ${item.service}`
   if (item.type === 'import') return item.host ? `the host ${item.host}` : `the import of ${item.service} for ${item.caller ?? 'no caller'}`
@@ -65,7 +72,7 @@ export function peerOfItem(item: Item): string | undefined {
 
 export function itemsOf(entry: ItemEntry | undefined): Item[] {
   if (entry === undefined) return []
-  const { items, fields } = split(entry)
+  const { items, fields } = split(asWritten(entry))
   // A service-defaults or imported-services entry has an effect even without any field, so it always has a settings item.
   const isImplied = !['service-defaults', 'imported-services'].includes(entry.kind) && isSameJson(fields, split(empty(entry)).fields)
   const meta = Object.entries(entry.meta ?? {}).map(([name, value]): Item => ({ type: 'meta', name, value }))
@@ -83,7 +90,7 @@ function split(entry: ItemEntry): { items: Item[]; fields: object } {
   if (entry.kind === 'service-intentions') return { fields, items: entry.sources.map(source => ({ type: 'source', source })) }
   if (entry.kind === 'exported-services') {
     const items = entry.services.flatMap(({ name: service, consumers }) =>
-      consumers.map(({ peer, partition }): Item => ({ type: 'export', service, peer, partition })),
+      consumers.map(({ peer, partition, samenessGroup }): Item => ({ type: 'export', service, peer, partition, samenessGroup })),
     )
     return { fields, items }
   }
@@ -130,7 +137,7 @@ export function entryOfItems(kind: ItemKind, name: string, items: readonly Item[
   if (entry.kind === 'exported-services') {
     const services = byService(of('export')).map(rows => ({
       name: rows[0]!.service,
-      consumers: rows.map(({ peer, partition }) => ({ peer, partition })),
+      consumers: rows.map(({ peer, partition, samenessGroup }) => ({ peer, partition, samenessGroup })),
     }))
     return { ...entry, services }
   }

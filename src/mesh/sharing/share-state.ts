@@ -13,6 +13,8 @@ export type StoredSource = IntentionSource & {
   beforeExpiry?: (Pick<IntentionSource, 'action' | 'permissions' | 'description'> & { members?: string[] }) | undefined
   /** Marks a denial that `unshare` has written. Audit mode does not apply to it. */
   isRevoked?: boolean | undefined
+  /** The sameness group that the source is derived from (group-expansion.ts). Such a source is never stored. */
+  viaGroup?: string | undefined
 }
 
 type Described = Pick<IntentionSource, 'action' | 'description'>

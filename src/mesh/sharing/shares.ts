@@ -6,7 +6,7 @@ import { type Advice, advise } from '../../lib/text/advice.ts'
 import { isEarly } from '../../lib/time/expiry.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { isExportedToPeer } from '../routing/exported.ts'
-import { isSameName } from '../names/service-name.ts'
+import { isSameName, nameKey } from '../names/service-name.ts'
 import { isOfCommand, kubectlName, resourcesOfItem } from './claims.ts'
 import type { ExportedServices, ServiceDefaults } from '../config/config-entry.ts'
 import { expiryMsOf, IntentionSource, type ServiceIntentions, type Permission } from '../config/intention-entry.ts'
@@ -16,11 +16,14 @@ import { membersOf, type MemberEntries } from './share-members.ts'
 import { DiscoveryChain } from '../routing/discovery-chain.ts'
 import { type StoredSource, expiredDescription, expiryOf, hadAllowedAll, hasExpired, wasDenied } from './share-state.ts'
 import { termsLine } from './terms-line.ts'
+import type { SamenessGroup } from '../config/sameness-group.ts'
+import { expanded, type GroupContext } from './group-expansion.ts'
 
 export interface ShareEntries extends MemberEntries {
   partition: string
   exports: ExportedServices | undefined
   intentions: (service: string) => ServiceIntentions | undefined
+  samenessGroup?: ((name: string) => SamenessGroup | undefined) | undefined
   /** Returns the discovery chain of a name that has routes. */
   chain?: ((name: string) => DiscoveryChain | undefined) | undefined
 }
@@ -54,6 +57,13 @@ export interface ShareTerms {
 /** A changed config entry. The caller must delete an entry that has no sources or services left. */
 export type ShareEntry = ExportedServices | ServiceIntentions | ServiceResolver | ServiceDefaults
 
+/** Returns a view in which `changed` has replaced some intentions, by lower-case name, and all intentions are expanded again. */
+export function withIntentions(entries: ShareEntries, changed: ReadonlyMap<string, ServiceIntentions>): ShareEntries {
+  const stored = (name: string) => changed.get(nameKey(name)) ?? entries.intentions(name)
+  const get = ((kind, name) => (kind === 'sameness-group' ? entries.samenessGroup?.(name) : stored(name))) as GroupContext['get']
+  return { ...entries, intentions: name => expanded(stored(name), { partition: entries.partition, get }) }
+}
+
 export function grantsAccess({ action, permissions = [] }: Pick<IntentionSource, 'action' | 'permissions'>): boolean {
   return action === 'allow' || permissions.some(each => each.action === 'allow')
 }
@@ -62,7 +72,7 @@ export function isCaller(source: IntentionSource, { name, peer }: PeerCaller): b
   return source.peer === peer && isSameName(source.name, name)
 }
 
-export function revocationOf(caller: PeerCaller): StoredSource {
+export function revocationOf(caller: Pick<IntentionSource, 'name' | 'peer' | 'partition'>): StoredSource {
   return { ...IntentionSource.parse({ ...caller, action: 'deny' }), isRevoked: true }
 }
 
@@ -149,11 +159,18 @@ export function remainingText(source: IntentionSource, nowMs: number): string {
 
 /** Replaces an expired source by a denial, which keeps the limits, the former terms and the shared members for a renewal. */
 export function deniedIfExpired(source: IntentionSource, nowMs: number, members: string[] = []): StoredSource {
-  const { name, peer, action, permissions, description, limits, expiresAt } = source
-  if (!(peer && expiryMsOf(source) <= nowMs)) return source
+  const { name, peer, samenessGroup, action, permissions, description, limits, expiresAt } = source
+  if (!((peer || samenessGroup) && expiryMsOf(source) <= nowMs)) return source
   if (hasExpired(source)) return { ...source, expiresAt: undefined }
   const terms = termsLine(accessText(source).slice(0, 120), quotaText(limits))
-  const denial = IntentionSource.parse({ name, peer, action: 'deny', limits, description: expiredDescription(expiresAt!, terms) })
+  const denial = IntentionSource.parse({
+    name,
+    peer,
+    samenessGroup,
+    action: 'deny',
+    limits,
+    description: expiredDescription(expiresAt!, terms),
+  })
   return { ...denial, beforeExpiry: { action, permissions, description, ...(members.length > 0 && { members }) } }
 }
 

@@ -13,7 +13,8 @@ import { precedenceOf } from '../config/intention.ts'
 import { checkJwtProvider, defaultClockSkewSeconds } from '../config/jwt-provider.ts'
 import { peerLimitProblems, quotaProblem, rateLimitProblems } from '../config/quotas.ts'
 import type { Route } from '../config/routing-entry.ts'
-import { checkResolver, checkRouter, checkSplitter } from './routing-entry-check.ts'
+import { checkSamenessGroup } from '../config/sameness-group.ts'
+import { checkResolver, checkRouter, checkSplitter, failoverPolicyProblem, localityProblem } from './routing-entry-check.ts'
 import { partitionProblem, withoutOwnPartition } from '../config/entry-partition.ts'
 import { defaultPartition } from '../names/partition-name.ts'
 import { normalizationProblem } from '../match/normalization.ts'
@@ -34,6 +35,8 @@ export function checkConfigEntry(entry: ConfigEntry, partition = defaultPartitio
       return several(metaProblems(entry.meta)) ?? checkImportedServices(entry) ?? allowedOriginProblem(entry)
     case 'service-intentions':
       return checkIntentions(entry)
+    case 'sameness-group':
+      return several(metaProblems(entry.meta)) ?? checkSamenessGroup(entry, partition)
     case 'service-resolver':
       return checkResolver(entry, partition)
     case 'service-router':
@@ -176,10 +179,9 @@ function* destinationProblems({ addresses = [], port = 0 }: NonNullable<ServiceD
 
 function checkProxyDefaults(entry: ProxyDefaults): string | undefined {
   if (entry.name !== 'global') return `invalid name (${JSON.stringify(entry.name)}), only "global" is supported`
-  if (!['', 'sequential', 'order-by-locality'].includes(entry.failoverPolicy?.mode ?? ''))
-    return "Failover-policy mode must be one of '', 'sequential', or 'order-by-locality'"
-  if (entry.prioritizeByLocality !== undefined) return 'Prioritize-by-locality requires Consul Enterprise'
   return (
+    failoverPolicyProblem(entry.failoverPolicy) ??
+    localityProblem(entry.prioritizeByLocality) ??
     several(metaProblems(entry.meta)) ??
     checkMutualTls(entry.mutualTlsMode) ??
     checkAccessLogs(entry.accessLogs) ??
@@ -252,7 +254,6 @@ function checkExportedServices(entry: ExportedServices, own: string): string | u
       if (partition?.toLowerCase() === own) return `${at}: ${own} is the partition of this entry, and needs no export; remove the consumer`
       const problem = partitionProblem(partition)
       if (problem !== undefined) return `${at}: ${problem}`
-      if (samenessGroup) return `${at}: sameness-groups are an enterprise-only feature`
     }
   }
   return undefined
@@ -277,9 +278,9 @@ function checkIntentions(entry: ServiceIntentions): string | undefined {
   for (const [i, source] of entry.sources.entries()) {
     const problem = checkSource(source, entry.name === '*')
     if (problem !== undefined) return `Sources[${i}]${problem}`
-    const { name, peer, partition } = source
-    const origin = peer ? `peer(${JSON.stringify(peer)}) ` : partition ? `partition(${JSON.stringify(partition)}) ` : ''
-    const key = `${origin}${JSON.stringify(name)}`
+    const { name, peer, partition, samenessGroup } = source
+    const origin = Object.entries({ peer, partition, 'sameness-group': samenessGroup?.toLowerCase() }).find(([, value]) => value)
+    const key = `${origin ? `${origin[0]}(${JSON.stringify(origin[1])}) ` : ''}${JSON.stringify(name)}`
     if (seen.has(key)) return `Sources[${i}] defines ${key} more than once`
     seen.add(key)
   }
@@ -291,7 +292,8 @@ function checkSource(source: IntentionSource, toAll: boolean): string | undefine
   const { name, peer, action = '', permissions = [] } = source
   if (name === '') return '.Name is required'
   if (isPartialWildcard(name)) return `.Name: ${partialWildcard}`
-  if (source.samenessGroup) return '.SamenessGroup: Sameness groups are a Consul Enterprise feature.'
+  if (source.samenessGroup && (peer || source.partition))
+    return `.SamenessGroup: cannot set SamenessGroup and ${peer ? 'Peer' : 'Partition'} at the same time`
   if (peer?.includes('*')) return ".Peer: cannot use wildcard '*' in peer"
   if (peer?.startsWith('partition:')) return '.Peer: this is not a peer name; name a partition in Partition'
   const origin = source.partition?.includes('*') ? "cannot use wildcard '*' in partition" : originProblem(source)
@@ -301,7 +303,7 @@ function checkSource(source: IntentionSource, toAll: boolean): string | undefine
   if (source.type !== 'consul') return ".Type must be set to 'consul'"
   const quota = quotaProblem(source.limits)
   if (quota !== undefined) return `.Limits: ${quota}`
-  if (source.expiresAt && !peer) return '.ExpiresAt is only for a caller of a peer'
+  if (source.expiresAt && !peer && !source.samenessGroup) return '.ExpiresAt is only for a caller of a peer or of a sameness group'
   if (source.expiresAt && !isTime(source.expiresAt)) return '.ExpiresAt must be a time with a zone, such as 2027-01-31T12:00:00Z'
   if (permissions.length === 0) return isAction(action) ? undefined : ".Action must be set to 'allow' or 'deny'"
   if (action !== '') return '.Action must be omitted if Permissions are specified'

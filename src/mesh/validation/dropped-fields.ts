@@ -55,6 +55,10 @@ export const consequences: { readonly [K in ConfigEntryKind]?: Readonly<Record<s
     'allPeers.allowedOrigins': pagesRefused,
   },
   'service-intentions': { jwt: anyToken, 'sources.permissions.jwt': anyToken, 'sources.limits': limitEnds },
+  'sameness-group': {
+    defaultForFailover: 'services without a resolver no longer fail over to the members',
+    includeLocal: 'redirects and queries skip the local instances, and the intentions for the group no longer apply to local callers',
+  },
   'service-resolver': {
     defaultSubset: 'callers reach all instances',
     'subsets.*.filter': 'that subset or member no longer selects its instances',
@@ -153,7 +157,9 @@ function* dropped(before: unknown, after: unknown, steps: readonly string[], at:
 }
 
 function nameOf(item: unknown): string {
-  return isObject(item) ? [item['name'] ?? item['port'], item['peer'], item['partition']].filter(Boolean).join('@') : ''
+  return isObject(item)
+    ? [item['name'] ?? item['port'], item['peer'], item['partition'], item['samenessGroup']].filter(Boolean).join('@')
+    : ''
 }
 
 /** Rules, routes and permissions have no names, and are recognized by the requests that they match. */

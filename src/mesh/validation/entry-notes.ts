@@ -154,10 +154,8 @@ function defaultsNotes(entry: ProxyDefaults | ServiceDefaults): Row[] {
     const names = Object.keys(entry.config ?? {}).filter(
       name => !centralKeys.has(name) && !Object.hasOwn(metricsKeys, name) && !isTracingKey(name, entry.config!),
     )
-    const { mode, regions } = entry.failoverPolicy ?? {}
     return [
       ...shared,
-      ['FailoverPolicy', mode === 'order-by-locality' || regions, 'the targets of a failover are tried in their order'],
       [
         `Config.${outageToleranceKey}`,
         numberOf(entry.config?.[outageToleranceKey] ?? 0) === undefined,

@@ -1,4 +1,4 @@
-/** Config entries in memory, by kind and name, and copies of such a set with entries written or deleted. */
+/** Config entries in memory, by kind and name, and copies of such a set with entries written or deleted. Sameness groups are expanded. */
 import { keepRestrictions } from './restrictions.ts'
 import { parseConfigEntry, type ConfigEntry, type ConfigEntryKind, type EntryOf } from '../config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from './config-entry-check.ts'
@@ -6,6 +6,7 @@ import type { ChainEntries } from '../routing/discovery-chain-compiler.ts'
 import { nameKey } from '../names/service-name.ts'
 import { partitionOfEntry } from '../config/entry-partition.ts'
 import { defaultPartition, otherPartition, partitionOf } from '../names/partition-name.ts'
+import { expanded, type GroupContext } from '../sharing/group-expansion.ts'
 
 export interface EntryName {
   kind: ConfigEntryKind
@@ -14,13 +15,15 @@ export interface EntryName {
 
 export class EntrySet implements ChainEntries {
   readonly partition: string
-  readonly #entries: ReadonlyMap<string, ConfigEntry>
+  readonly #entries: Map<string, ConfigEntry>
   readonly #byKind = new Map<ConfigEntryKind, ConfigEntry[]>()
 
   /** `partition` defaults to the name of the exported-services entry among `entries`, or else to `default`. */
   constructor(entries: Iterable<ConfigEntry>, partition?: string) {
     this.#entries = new Map(Array.from(entries, entry => [keyOf(entry.kind, configEntryName(entry)), entry]))
-    this.partition = partition ?? this.exports?.name ?? defaultPartition
+    this.partition = partition ?? [...this.#entries.values()].find(each => each.kind === 'exported-services')?.name ?? defaultPartition
+    const context: GroupContext = { partition: this.partition, get: (kind, name) => this.get(kind, name) }
+    for (const [key, entry] of this.#entries) this.#entries.set(key, expanded(entry, context))
   }
 
   get exports(): EntryOf<'exported-services'> | undefined {
@@ -64,6 +67,8 @@ export class EntrySet implements ChainEntries {
   resolver = (service: string) => this.get('service-resolver', service)
   serviceDefaults = (service: string) => this.get('service-defaults', service)
   proxyDefaults = () => this.get('proxy-defaults', 'global')
+  samenessGroup = (name: string) => this.get('sameness-group', name)
+  defaultGroup = () => this.all('sameness-group').find(each => each.defaultForFailover)
 }
 
 /** Names are case-insensitive, as in the store. */

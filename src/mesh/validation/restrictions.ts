@@ -18,12 +18,14 @@ import { quotaText } from '../config/quotas.ts'
 import { exceptionText } from '../sharing/import-items.ts'
 import { grantsAccess, pathText } from '../sharing/shares.ts'
 import { hasExpired, withDenial, withStoredTerms } from '../sharing/share-state.ts'
+import { asWritten } from '../sharing/group-expansion.ts'
 
 /** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNotes = 5
 
 /** Returns `given` plus the restrictions of `stored` that it omits. Both entries must be normalized. */
-export function keepRestrictions(stored: ConfigEntry | undefined, given: ConfigEntry): ConfigEntry {
+export function keepRestrictions(current: ConfigEntry | undefined, given: ConfigEntry): ConfigEntry {
+  const stored = asWritten(current)
   const entry = keptKeys.reduce((each, kept) => withKeptKey(stored, each, kept), given)
   if (entry.kind === 'mesh') {
     const peerLimits = entry.peerLimits ?? (stored?.kind === 'mesh' ? stored.peerLimits : undefined)
@@ -121,7 +123,7 @@ export function* restrictionWarnings(before: EntrySet, after: EntrySet): Iterabl
   for (const stored of (Object.keys(configEntryKinds) as ConfigEntryKind[]).flatMap(kind => before.all(kind))) {
     const name = configEntryName(stored)
     const next = after.get(stored.kind, name)
-    if (next === stored) continue
+    if (asWritten(next) === asWritten(stored)) continue
     for (const text of [...restrictionChanges(stored, next), ...droppedFieldNotes(stored, next, { skipsLimits: true })])
       yield `${stored.kind}/${name}: ${text}`
     if (next) yield* renewalNotes(stored, next, () => after.exports).map(plainText)
@@ -145,12 +147,12 @@ function* restrictionChanges(stored: ConfigEntry, next: ConfigEntry | undefined)
 /** Adds to `stored` the callers that get their own source in `next`, with the terms of the wildcard source that applied to them before. */
 function withInherited(stored: ConfigEntry, next: ConfigEntry | undefined): ConfigEntry {
   if (stored.kind !== 'service-intentions') return stored
-  const known = new Map(stored.sources.map(each => [callerOf(each), each]))
+  const known = new Map(sourcesOf(stored).map(each => [callerOf(each), each]))
   const inherited = sourcesOf(next).flatMap(each => {
     const wildcard = known.get(callerOf({ ...each, name: '*' }))
     return wildcard && grantsAccess(each) && !known.has(callerOf(each)) ? { ...wildcard, name: each.name } : []
   })
-  return { ...stored, sources: [...stored.sources, ...inherited] }
+  return { ...asWritten(stored), sources: [...sourcesOf(stored), ...inherited] }
 }
 
 function missing(from: ConfigEntry | undefined, other: ConfigEntry | undefined): [string, string][] {
@@ -192,14 +194,15 @@ function* serviceLimitsOf(entry: ConfigEntry | undefined): Iterable<{ what: stri
 }
 
 function sourcesOf(entry: ConfigEntry | undefined): readonly IntentionSource[] {
-  return entry?.kind === 'service-intentions' ? entry.sources : []
+  return entry?.kind === 'service-intentions' ? asWritten(entry).sources : []
 }
 
 /** Identifies a source. The key is JSON, because a local source may itself be named `web@east`. */
-function keyOf({ name, peer = '', partition = '' }: IntentionSource): string {
-  return JSON.stringify([nameKey(name), peer, partition])
+function keyOf({ name, peer = '', partition = '', samenessGroup = '' }: IntentionSource): string {
+  return JSON.stringify([nameKey(name), peer, partition, nameKey(samenessGroup)])
 }
 
-function callerOf({ name, peer, partition }: IntentionSource): string {
+function callerOf({ name, peer, partition, samenessGroup }: IntentionSource): string {
+  if (samenessGroup) return `${nameKey(name)} of the sameness group ${samenessGroup}`
   return `${partition ? `${partition}/` : ''}${nameKey(name)}${peer ? `@${peer}` : ''}`
 }

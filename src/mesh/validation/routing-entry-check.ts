@@ -10,7 +10,9 @@ import { filterProblem } from '../filter/filter.ts'
 import { byteString } from '../match/path.ts'
 import {
   scaledWeight,
+  type FailoverPolicy,
   type FailoverTarget,
+  type PrioritizeByLocality,
   type ResolverFailover,
   type Route,
   type RouteDestination,
@@ -26,12 +28,23 @@ export function checkResolver(entry: ServiceResolver, own: string): string | und
   if (entry.name === '') return 'Name is required'
   const meta = several(metaProblems(entry.meta))
   if (meta !== undefined) return meta
-  if (entry.prioritizeByLocality !== undefined) return 'Prioritize-by-locality requires Consul Enterprise'
-  const problem = subsetsProblem(entry) ?? redirectProblem(entry, own) ?? failoverProblem(entry, own)
+  const problem =
+    localityProblem(entry.prioritizeByLocality) ?? subsetsProblem(entry) ?? redirectProblem(entry, own) ?? failoverProblem(entry, own)
   if (problem !== undefined) return problem
   const { connectTimeoutMs = 0 } = entry
   if (connectTimeoutMs < 0) return `Bad ConnectTimeout '${formatDuration(connectTimeoutMs)}', must be >= 0`
   return entry.loadBalancer && checkLoadBalancer(entry.loadBalancer)
+}
+
+export function localityProblem(setting: PrioritizeByLocality | undefined): string | undefined {
+  return ['', 'none', 'failover'].includes(setting?.mode ?? '')
+    ? undefined
+    : "PrioritizeByLocality.Mode must be one of '', 'none', or 'failover'"
+}
+
+export function failoverPolicyProblem(policy: FailoverPolicy | undefined): string | undefined {
+  const isValid = ['', 'sequential', 'order-by-locality'].includes(policy?.mode ?? '')
+  return isValid ? undefined : "Failover-policy mode must be one of '', 'sequential', or 'order-by-locality'"
 }
 
 const subsetName = /^[a-z0-9]([a-z0-9-]*[a-z0-9])?$/
@@ -81,7 +94,15 @@ function redirectProblem(entry: ServiceResolver, own: string): string | undefine
   if (redirect === undefined) return undefined
   if (Object.keys(entry.failover ?? {}).length > 0) return 'Redirect and Failover cannot both be set'
   if (!Object.values(redirect).some(Boolean)) return 'Redirect is empty'
-  if (redirect.samenessGroup) return 'Redirect: Setting SamenessGroup requires Consul Enterprise'
+  const besideGroup =
+    redirect.samenessGroup &&
+    firstGiven({
+      ServiceSubset: redirect.serviceSubset,
+      Partition: redirect.partition,
+      Datacenter: redirect.datacenter,
+      Peer: redirect.peer,
+    })
+  if (besideGroup) return `Redirect.SamenessGroup cannot be set with Redirect.${besideGroup}`
   const tenancy = tenancyProblem(redirect, own)
   if (tenancy !== undefined) return `Redirect: ${tenancy}`
   const clash = peerProblem(redirect)
@@ -105,22 +126,19 @@ function failoverProblem(entry: ServiceResolver, own: string): string | undefine
 /** Returns the problem of one failover, as text to append to `Bad Failover["..."]`. */
 function oneFailoverProblem(entry: ServiceResolver, failover: ResolverFailover, own: string): string | undefined {
   const { service, serviceSubset, datacenters = [], targets = [], policy, samenessGroup } = failover
-  if (policy?.mode || policy?.regions?.length) return ': Setting failover policies requires Consul Enterprise'
-  if (samenessGroup) return ': Setting SamenessGroup requires Consul Enterprise'
-  const tenancy = tenancyProblem(failover, own)
-  if (tenancy !== undefined) return `: ${tenancy}`
+  const problem = failoverPolicyProblem(policy) ?? tenancyProblem(failover, own)
+  if (problem !== undefined) return `: ${problem}`
   const partition = otherPartition(failover.partition, own)
-  if (!service && !serviceSubset && !partition && datacenters.length === 0 && targets.length === 0) {
+  if (!service && !serviceSubset && !partition && !samenessGroup && datacenters.length === 0 && targets.length === 0) {
     return ': one of Service, ServiceSubset, Namespace, Targets, SamenessGroup, or Datacenters is required'
   }
   const foreign = foreignSubset(entry, failover)
   if (foreign !== undefined) return `.${foreign}`
-  if (targets.length > 0) {
-    const others = { Datacenters: datacenters.length > 0, ServiceSubset: serviceSubset, Service: service, Partition: partition }
-    for (const [name, given] of Object.entries(others)) {
-      if (given) return `: Targets cannot be set with ${name}`
-    }
-  }
+  const others = { Datacenters: datacenters.length, ServiceSubset: serviceSubset }
+  const besideGroup = samenessGroup && firstGiven({ ...others, Targets: targets.length, Partition: partition })
+  if (besideGroup) return `: SamenessGroup cannot be set with ${besideGroup}`
+  const besideTargets = targets.length > 0 && firstGiven({ ...others, Service: service, Partition: partition })
+  if (besideTargets) return `: Targets cannot be set with ${besideTargets}`
   for (const [i, target] of targets.entries()) {
     const wrong = tenancyProblem(target, own)
     if (wrong !== undefined) return `.Targets[${i}]: ${wrong}`
@@ -130,6 +148,10 @@ function oneFailoverProblem(entry: ServiceResolver, failover: ResolverFailover, 
     if (subset !== undefined) return `.Targets[${i}].${subset}`
   }
   return datacenters.includes('') ? '.Datacenters: found empty datacenter' : undefined
+}
+
+function firstGiven(fields: Record<string, unknown>): string | undefined {
+  return Object.keys(fields).find(name => fields[name])
 }
 
 function checkLoadBalancer({ policy = '', ringHashConfig, leastRequestConfig, hashPolicies = [] }: LoadBalancer): string | undefined {

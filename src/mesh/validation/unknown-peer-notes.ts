@@ -1,4 +1,4 @@
-/** Warns of a route, split, redirect or failover to a peer that does not exist. That is no error, because the peering may follow. */
+/** Warns of a route, split, redirect, failover or group member that names a peer which does not exist. That is no error, because the peering may follow. */
 import { nearName } from '../../lib/text/near-name.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
@@ -23,6 +23,7 @@ export function unknownPeerNotes(entry: ConfigEntry, peers: () => readonly strin
 function targetsOf(entry: ConfigEntry): readonly ({ peer?: string | undefined } | undefined)[] {
   if (entry.kind === 'service-router') return (entry.routes ?? []).map(each => each.destination)
   if (entry.kind === 'service-splitter') return entry.splits ?? []
+  if (entry.kind === 'sameness-group') return entry.members
   if (entry.kind !== 'service-resolver') return []
   return [entry.redirect, ...Object.values(entry.failover ?? {}).flatMap(each => each.targets ?? [])]
 }

@@ -38,7 +38,6 @@ t.test('what is written in either spelling is read back as Consul prints it', as
 })
 
 t.test('what is never stored says why', async t => {
-  t.same(answer({ Kind: 'sameness-group', Name: 'g' }), { status: 500, text: 'sameness-groups are an enterprise-only feature' })
   t.same(parseConfigEntry({ Kind: 'bound-api-gateway', Name: 'g' }), {
     ok: false,
     code: 'permission-denied',

@@ -23,15 +23,17 @@ const served: Record<ConfigEntryKind, string> = {
     ${under('rateLimits.instanceLevel', `${rate} ${under('routes', `${rate} pathExact pathPrefix pathRegex`)}`)}
     ${under('upstreamConfig.overrides', 'name peer partition')}
     ${under('upstreamConfig.overrides upstreamConfig.defaults', `connectTimeoutMs meshGateway.mode ${under('limits', limits)} ${outliers}`)}`,
-  'proxy-defaults': `${proxy} ${under('accessLogs', 'enabled disableListenerLogs type path jsonFormat textFormat')}`,
+  'proxy-defaults': `${proxy} failoverPolicy.mode failoverPolicy.regions prioritizeByLocality.mode ${under('accessLogs', 'enabled disableListenerLogs type path jsonFormat textFormat')}`,
   mesh: `transparentProxy.meshDestinationsOnly allowEnablingPermissiveMutualTls ${under('tls.incoming tls.outgoing', tls)} http.sanitizeXForwardedClientCert peering.peerThroughMeshGateways hideTermsFromPeers
     guests.domain guests.certificate ${under('peerLimits', `peer ${rate} maxConcurrentRequests maxConnections bytesPerSecond`)}
     ${under('http.incoming.requestNormalization', 'insecureDisablePathNormalization mergeSlashes pathWithEscapedSlashesAction headersWithUnderscoresAction')}`,
-  'exported-services': 'services.name services.consumers.peer services.consumers.partition',
+  'exported-services': 'services.name services.consumers.peer services.consumers.partition services.consumers.samenessGroup',
+  'sameness-group': 'defaultForFailover includeLocal members.peer members.partition',
   'imported-services': `${under('services', 'name callers hosts allowedOrigins')} ${under('allPeers', 'name callers allowedOrigins')}
     ${under('exceptions', 'peer name callers')}`,
-  'service-intentions': `${jwt} ${under('sources', `name peer partition action expiresAt ${under('limits', `${rate} maxConcurrentRequests`)} ${under('permissions', `action ${jwt} ${under('http', `${httpMatch} header.contains header.ignoreCase`)}`)}`)}`,
+  'service-intentions': `${jwt} ${under('sources', `name peer partition samenessGroup action expiresAt ${under('limits', `${rate} maxConcurrentRequests`)} ${under('permissions', `action ${jwt} ${under('http', `${httpMatch} header.contains header.ignoreCase`)}`)}`)}`,
   'service-resolver': `defaultSubset subsets.filter subsets.onlyPassing connectTimeoutMs requestTimeoutMs failover.service failover.serviceSubset failover.partition
+    failover.samenessGroup failover.policy.mode failover.policy.regions redirect.samenessGroup prioritizeByLocality.mode
     ${under('redirect failover.targets', 'service serviceSubset peer partition')}
     ${under('loadBalancer', 'policy ringHashConfig.minimumRingSize ringHashConfig.maximumRingSize leastRequestConfig.choiceCount')}
     ${under('loadBalancer.hashPolicies', `field fieldValue sourceIp terminal ${under('cookieConfig', 'session ttlMs path')}`)}`,
@@ -72,6 +74,7 @@ const examples: Partial<Record<ConfigEntryKind, object[]>> = {
   'service-defaults': [{}, { upstreamConfig: { overrides: [{ name: 'b' }] } }],
   'proxy-defaults': [{ name: 'global' }],
   'exported-services': [{ name: 'default', services: [{ name: 'a', consumers: [{ peer: 'b' }] }] }],
+  'sameness-group': [{ members: [{ peer: 'b' }] }],
   'service-intentions': [{ sources: [{ name: 'b', action: 'allow' }] }],
   'service-resolver': [
     { failover: { '*': { service: 'b' } } },

@@ -29,6 +29,7 @@ const decideCalls: Paths = {
     'sources',
     `name peer partition action permissions.action ${under('permissions.http', `${httpMatch} header.contains header.ignoreCase`)}`,
   ),
+  'sameness-group': 'members.peer members.partition',
   'service-router': `${under('routes.match.http', `${httpMatch} caseInsensitive ${under('queryParam', 'name present exact regex')}`)}
     ${under('routes.destination', `${target} prefixRewrite`)}`,
   'service-splitter': under('splits', `weight ${target}`),
@@ -43,11 +44,11 @@ const decideCalls: Paths = {
 /** These fields tune, describe or loosen, have no effect, or cannot be omitted from a valid entry. */
 const harmless: Paths = {
   'service-defaults': `${proxy} localConnectTimeoutMs balanceInboundConnections ${under('upstreamConfig.overrides upstreamConfig.defaults', upstream)}`,
-  'proxy-defaults': `${proxy} prioritizeByLocality failoverPolicy.mode failoverPolicy.regions
+  'proxy-defaults': `${proxy} prioritizeByLocality.mode failoverPolicy.mode failoverPolicy.regions
     ${under('accessLogs', 'disableListenerLogs type path jsonFormat textFormat')}`,
   mesh: 'allowEnablingPermissiveMutualTls validateClusters',
   'service-intentions': under('sources', 'precedence type description legacyId legacyMeta legacyCreateTime legacyUpdateTime samenessGroup'),
-  'service-resolver': `subsets.onlyPassing prioritizeByLocality connectTimeoutMs requestTimeoutMs
+  'service-resolver': `subsets.onlyPassing prioritizeByLocality.mode connectTimeoutMs requestTimeoutMs
     ${under('loadBalancer', 'policy ringHashConfig.minimumRingSize ringHashConfig.maximumRingSize leastRequestConfig.choiceCount')}
     ${under('loadBalancer.hashPolicies', `field fieldValue sourceIp terminal ${under('cookieConfig', 'session ttlMs path')}`)}`,
   'service-router': under('routes.destination', `requestTimeoutMs idleTimeoutMs ${retries}`),

@@ -20,8 +20,7 @@ t.test('settings that change nothing are named with what is so instead', t => {
       { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http', envoy_x: 1 }, AccessLogs: { Enabled: true } },
       [/^Config\.envoy_x changes nothing here/],
     ],
-    [{ Kind: 'proxy-defaults', Name: 'global', FailoverPolicy: { Mode: 'order-by-locality' } }, [/^FailoverPolicy changes nothing here/]],
-    [{ Kind: 'proxy-defaults', Name: 'global', FailoverPolicy: { Mode: 'sequential' } }, []],
+    [{ Kind: 'proxy-defaults', Name: 'global', FailoverPolicy: { Mode: 'order-by-locality' } }, []],
     [{ Kind: 'service-defaults', Name: 'a', Protocol: 'http', MaxInboundConnections: 3, MutualTLSMode: 'strict' }, []],
     [
       { Kind: 'service-defaults', Name: 'a', Mode: 'transparent', Destination: { Addresses: ['a'], Port: 1 } },

@@ -6,14 +6,15 @@ import { MeshError } from '../../../lib/errors.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../mesh/config/config-entry.ts'
 import { NameIndex } from '../../../mesh/names/name-index.ts'
 import { compileChain, type ChainEntries, type ChainRequest, type CompiledChain } from '../../../mesh/routing/discovery-chain-compiler.ts'
-import type { ChainTarget, DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
+import { type ChainTarget, type DiscoveryChain, targetId } from '../../../mesh/routing/discovery-chain.ts'
 import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
 import { readTogether } from '../tables/read-set.ts'
 import type { Tables } from '../tables/tables.ts'
 import type { Reading } from '../tables/topics.ts'
 import { isOwnTarget } from '../../../mesh/routing/exported.ts'
+import { asWritten, groupsNamedBy } from '../../../mesh/sharing/group-expansion.ts'
 
-export type ChainTables = Pick<Tables, 'configEntry' | 'indexOf' | 'partitionName'>
+export type ChainTables = Pick<Tables, 'configEntry' | 'defaultGroup' | 'indexOf' | 'partitionName' | 'peering'>
 type ListTables = Pick<Tables, 'configEntries'>
 
 /** An entry as it would be after the write; `entry` is undefined for a deletion. */
@@ -42,11 +43,16 @@ class TableEntries implements ChainEntries {
   resolver = (service: string) => this.#get('service-resolver', service)
   serviceDefaults = (service: string) => this.#get('service-defaults', service)
   proxyDefaults = () => this.#get('proxy-defaults', 'global')
+  samenessGroup = (name: string) => this.#get('sameness-group', name)
+  defaultGroup = () => this.#read(this.#tables.defaultGroup())
+  regionOfPeer = (peer: string) => this.#read(this.#tables.peering(peer))?.remote.locality?.region
 
   #get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
     const change = this.#changes.find(each => each.kind === kind && isSameName(each.name, name))
-    if (change) return change.entry as EntryOf<K> | undefined
-    const { value, index, topics } = this.#tables.configEntry(kind, name)
+    return change ? (change.entry as EntryOf<K> | undefined) : this.#read(this.#tables.configEntry(kind, name))
+  }
+
+  #read<T>({ value, index, topics }: Reading<T>): T {
     this.index = Math.max(this.index, index)
     for (const topic of topics) this.topics.add(topic)
     return value
@@ -76,9 +82,23 @@ export function readChainOnce(tables: ChainTables, request: ChainRequest): Readi
   return { value, index: entries.index, topics: [...entries.topics] }
 }
 
+/** Describes a caller on this node, for showing a chain to an operator. */
+export function callerOn(node: string, tables: Pick<Tables, 'node'>): ChainRequest['localCaller'] {
+  return { region: tables.node(node).value?.locality?.region }
+}
+
 /** Compiles the chain as it would be after the change. */
 export function compileWithChange(tables: ChainTables, request: ChainRequest, change: Change): CompiledChain {
   return compileChain(request, new TableEntries(tables, [change]))
+}
+
+/** True if local calls to the service fail over, by its resolver or by the default sameness group. */
+export function failsOver(tables: Pick<Tables, 'configEntry' | 'defaultGroup'>, service: string): Reading<boolean> {
+  return readTogether(reads => {
+    const resolver = reads.read(tables.configEntry('service-resolver', service))
+    if (resolver === undefined) return reads.read(tables.defaultGroup()) !== undefined
+    return Object.keys(resolver.failover ?? {}).length > 0 || Boolean(resolver.redirect?.samenessGroup)
+  })
 }
 
 /** Names that have a router, a splitter or a resolver, sorted. */
@@ -100,7 +120,13 @@ export function passedThrough(chain: DiscoveryChain): ChainTarget | undefined {
 
 /** Kinds of entries that chains are compiled from. */
 const chainKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
-const graphKinds: ReadonlySet<string> = new Set([...chainKinds, 'service-defaults', 'proxy-defaults', 'exported-services'])
+const graphKinds: ReadonlySet<string> = new Set([
+  ...chainKinds,
+  'service-defaults',
+  'proxy-defaults',
+  'exported-services',
+  'sameness-group',
+])
 
 /** True if an entry of this kind makes its name callable like a service. */
 export function beginsChain(kind: ConfigEntryKind): boolean {
@@ -124,17 +150,22 @@ export function demandValidChains(tables: Tables, datacenter: string, change: Ch
   }
 }
 
-/** Names that are exported to a peer, in lower case. */
+/** Names that are exported to a peer or to a sameness group, which may gain one, in lower case. */
 function exportedNames(tables: Tables, change: Change): Set<string> {
-  const entry = change.kind === 'exported-services' ? change.entry : tables.configEntry('exported-services', tables.partitionName).value
+  const entry =
+    change.kind === 'exported-services' ? change.entry : asWritten(tables.configEntry('exported-services', tables.partitionName).value)
   if (entry?.kind !== 'exported-services') return new Set()
-  const toPeers = entry.services.filter(({ consumers }) => consumers.some(({ peer }) => peer))
+  const toPeers = entry.services.filter(({ consumers }) => consumers.some(({ peer, samenessGroup }) => peer || samenessGroup))
   return new Set(toPeers.map(({ name }) => nameKey(name)))
 }
 
 /** Returns the names of the services whose chains the change may affect. */
 function concerned(tables: Tables, { kind, name }: Change, exported: ReadonlySet<string>): Iterable<string> {
   if (kind === 'exported-services') return exported
+  if (kind === 'sameness-group') {
+    const resolvers = tables.configEntries('service-resolver').value.filter(each => groupsNamedBy(each).includes(nameKey(name)))
+    return new Set(resolvers.flatMap(each => namesLeadingTo(tables, each.name).value))
+  }
   if (kind === 'proxy-defaults') return new Set(chainKinds.flatMap(each => tables.configEntries(each).value.map(entry => entry.name)))
   return namesLeadingTo(tables, name).value
 }
@@ -176,7 +207,9 @@ function crossingOf({ nodes, targets, datacenter, partition }: DiscoveryChain): 
   const elsewhere = (id: string) => targets[id]?.datacenter !== undefined && targets[id].datacenter !== datacenter
   for (const { resolver } of Object.values(nodes)) {
     if (resolver && elsewhere(resolver.target)) return 'datacenter resolver redirect'
-    if (resolver && targets[resolver.target]!.partition !== partition) return 'partition resolver redirect, route or split'
+    // A redirect to a sameness group has a target of its own. It is exempt, so that removing the first member is never refused.
+    if (resolver && targets[resolver.target]!.partition !== partition && resolver.target === targetId(targets[resolver.target]!))
+      return 'partition resolver redirect, route or split'
     if (resolver?.failover?.targets.some(elsewhere)) return 'datacenter failover'
   }
   return undefined

@@ -3,7 +3,8 @@
  * that it is unchanged at the commit.
  */
 import { claimsOf, sourceMeta, withClaims } from '../../../mesh/sharing/claims.ts'
-import type { EntryOf } from '../../../mesh/config/config-entry.ts'
+import { asWritten, expanded } from '../../../mesh/sharing/group-expansion.ts'
+import type { ConfigEntryKind, EntryOf } from '../../../mesh/config/config-entry.ts'
 import type { ItemEntry, ItemKind } from '../../../mesh/sharing/entry-items.ts'
 import type { ShareEntries } from '../../../mesh/sharing/shares.ts'
 import type { Suspension } from '../../../mesh/sharing/suspension.ts'
@@ -12,8 +13,11 @@ import { unchanged } from '../commit.ts'
 import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 
+/** `exports` and `intentions` have their sameness groups expanded. */
 export interface ChangeView extends ShareEntries {
+  /** Returns the entry as it is stored. */
   entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined
+  expand: <E extends ItemEntry | undefined>(entry: E) => E
   suspension(peer: string): Suspension | undefined
 }
 
@@ -30,23 +34,27 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>())
     return record
   }
   function entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined {
-    const stored = read<ItemEntry>(keys.configEntry(kind, name), tables.configEntry<ItemKind>(kind, name).value)
+    const stored = read<ItemEntry>(keys.configEntry(kind, name), asWritten(tables.configEntry<ItemKind>(kind, name).value))
     // An entry that an earlier release wrote from Kubernetes has no explicit claims (marks of the resources that own its items). Record the
     // implied claims now, so that they do not extend to the items that this change adds.
     const isImplied = stored?.meta?.[sourceMeta] !== undefined && !('claims' in stored)
     return (isImplied ? withClaims(stored, claimsOf(stored)) : stored) as EntryOf<K> | undefined
   }
   const partition = tables.partitionName
+  const get = <K extends ConfigEntryKind>(kind: K, name: string) => read(keys.configEntry(kind, name), tables.configEntry(kind, name).value)
+  const expand: ChangeView['expand'] = each => expanded(each, { partition, get })
   return {
     partition,
     entry,
+    expand,
+    samenessGroup: name => get('sameness-group', name),
     suspension: peer =>
       read(
         keys.suspension(peer),
         tables.suspensions().value.find(each => each.peer === peer),
       ),
-    exports: entry('exported-services', partition),
-    intentions: name => entry('service-intentions', name),
+    exports: expand(entry('exported-services', partition)),
+    intentions: name => expand(entry('service-intentions', name)),
     resolver: name => tables.configEntry('service-resolver', name).value,
     defaults: name => tables.configEntry('service-defaults', name).value,
     protocol: name => tables.protocol(name).value,

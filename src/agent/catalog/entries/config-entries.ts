@@ -19,7 +19,7 @@ import { isHttpLike, protocolOf } from '../../../mesh/config/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../mesh/validation/config-entry-check.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { importsFormat } from '../open-store.ts'
-import { storeLimits, type Compare, type Op, type Store } from '../../store/store.ts'
+import { storeLimits, type Compare, type CompareRange, type Op, type Store } from '../../store/store.ts'
 import type { Alongside } from '../pending-changes.ts'
 import { beginsChain, demandValidChains, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
@@ -37,6 +37,10 @@ import { refuseUnenforced } from './enforced-entries.ts'
 import { routedEntries } from '../../../mesh/access/partner-access.ts'
 import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
 import { withStoredTerms } from '../../../mesh/sharing/share-state.ts'
+import { revocationsForRemoval } from '../../../mesh/access/group-removal.ts'
+import { membersOnlyIn, type SamenessGroup } from '../../../mesh/config/sameness-group.ts'
+import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
+import { demandGroupChange, demandGroups, entriesNaming, noEntryWritten } from './group-references.ts'
 
 /**
  * Marks a stored service-defaults entry whose missing protocol means tcp. In entries of earlier releases, it meant the protocol of
@@ -102,8 +106,8 @@ export class ConfigEntries {
   async write(entry: ConfigEntry, cas?: number, { isComplete = false, exposesOwnPortOnly = false } = {}): Promise<boolean> {
     const given = { ...this.#checked(entry), ...(exposesOwnPortOnly && ownPortMark) }
     const name = configEntryName(given)
-    return this.#commit(given.kind, () => {
-      const current = this.#tables.configEntry(given.kind, name).value
+    const isWritten = await this.#commit<boolean | 'needs-revocations'>(given.kind, () => {
+      const current = this.#stored(given.kind, name)
       const next = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
       // Writing an identical entry succeeds, whatever revision is given.
       if (isSameRecord(current, next)) return { result: true }
@@ -111,12 +115,40 @@ export class ConfigEntries {
       this.#refuseIfMisread(next)
       const compare = this.#checkTogether(next.kind, name, next)
       refuseUnenforced(next, this.#tables)
+      if (next.kind === 'sameness-group' && this.#revocationsFor(next, changeView(this.#tables)).length > 0)
+        return { result: 'needs-revocations' }
       const key = keys.configEntry(next.kind, name)
       // A name with a chain is dialled like a service, so it gets a virtual address.
       const claim = beginsChain(next.kind) ? this.#virtualIps.claim('', name) : { compare: [], ops: [] }
       const same = cas === undefined && next === given ? [] : [unchanged(key, current)]
-      return { result: true, ops: [putEntry(key, current, next), ...claim.ops], compare: [...compare, ...same, ...claim.compare] }
+      const ops = [putEntry(key, current, next), ...claim.ops]
+      return { result: true, ops, compare: [...compare, ...same, ...claim.compare], range: this.#rangeFor(next.kind) }
     })
+    if (isWritten !== 'needs-revocations') return isWritten
+    // The revocations go first. They may need several transactions, and by themselves they only close access.
+    await this.revokeShares(entries => this.#revocationsFor(given as SamenessGroup, entries))
+    return this.write(entry, cas, { isComplete })
+  }
+
+  /** Returns the intentions that must change before the members that `next` lacks leave the group. */
+  #revocationsFor(next: SamenessGroup, view: ShareEntries): ServiceIntentions[] {
+    const removed = membersOnlyIn(view.samenessGroup!(next.name), next, view.partition)
+    if (removed.length === 0) return []
+    const services = entriesNaming(next.name, this.#tables).flatMap(each => (each.kind === 'service-intentions' ? each.name : []))
+    return revocationsForRemoval({ ...view, chain: this.#chains() }, next, { services, removed })
+  }
+
+  #chains(): ShareEntries['chain'] {
+    const place = { partition: this.#tables.partitionName, datacenter: this.#datacenter }
+    return routedEntries((kind, name) => this.#tables.configEntry(kind, name).value, place).chain
+  }
+
+  #stored<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
+    return asWritten(this.#tables.configEntry(kind, name).value)
+  }
+
+  #rangeFor(kind: ConfigEntryKind): CompareRange | undefined {
+    return kind === 'sameness-group' ? noEntryWritten(this.#tables) : undefined
   }
 
   /**
@@ -161,11 +193,8 @@ export class ConfigEntries {
     const written = await this.#change(options, view => {
       const suspensions = suspends?.(view) ?? []
       const peers = suspensions.map(each => each.peer)
-      const { chain } = routedEntries((kind, name) => this.#tables.configEntry(kind, name).value, {
-        partition: view.partition,
-        datacenter: this.#datacenter,
-      })
-      const entries = compute({ ...view, chain }).map(entry => {
+      const entries = compute({ ...view, chain: this.#chains() }).map(computed => {
+        const entry = asWritten(computed)
         const { kind, name } = entry
         const stored = view.entry(kind, name)
         // An exported-services entry that has Meta is not deleted with its last export.
@@ -177,9 +206,10 @@ export class ConfigEntries {
       })
       return { entries, suspensions }
     })
+    const { expand } = changeView(this.#tables)
     return written.map(({ before, change }) => ({
-      ...(before && { before: before as ShareEntry }),
-      after: change.entry ?? change.given,
+      ...(before && { before: expand(before as ShareEntry) }),
+      after: expand(change.entry ?? change.given),
     }))
   }
 
@@ -278,7 +308,7 @@ export class ConfigEntries {
   /** Returns the entry in its stored form. Throws if the entry is invalid by itself. Peers whose part equals that of `stored` are not checked. */
   #checked<E extends ConfigEntry>(entry: E, stored?: ConfigEntry): E {
     const { partitionName } = this.#tables
-    const normal = normaliseConfigEntry(entry, partitionName)
+    const normal = normaliseConfigEntry(asWritten(entry), partitionName)
     const [, changed] = withChangedPeers(stored, normal)
     // The whole entry decides about a problem: the reduced one may be empty, and has its items at other positions.
     const problem = checkConfigEntry(changed, partitionName) && checkConfigEntry(normal, partitionName)
@@ -290,7 +320,7 @@ export class ConfigEntries {
   /** How the stored entry of this kind and name compares with what a complete `write` would store. */
   compare(entry: ConfigEntry): 'missing' | 'same' | 'different' {
     const next = keepRestrictions(undefined, storedForm(normaliseConfigEntry(entry, this.#tables.partitionName)))
-    const current = this.#tables.configEntry(next.kind, configEntryName(next)).value
+    const current = this.#stored(next.kind, configEntryName(next))
     if (current === undefined) return 'missing'
     // Earlier releases did not store these marks, which change only how a rule is shown.
     const unmarked = (each: ConfigEntry) =>
@@ -308,7 +338,8 @@ export class ConfigEntries {
       if (cas !== undefined && cas !== current.modifyIndex) return { result: false }
       const compare = this.#checkTogether(kind, name, undefined)
       const key = keys.configEntry(kind, name)
-      return { result: true, ops: [{ op: 'delete', key }], compare: [...compare, ...(cas === undefined ? [] : [unchanged(key, current)])] }
+      const same = cas === undefined ? [] : [unchanged(key, current)]
+      return { result: true, ops: [{ op: 'delete', key }], compare: [...compare, ...same], range: this.#rangeFor(kind) }
     })
   }
 
@@ -348,8 +379,13 @@ export class ConfigEntries {
     together: readonly EntryChange[] = [],
     overridden: readonly string[] = [],
   ): Compare[] {
-    const current = this.#tables.configEntry(kind, name).value
+    const current = this.#stored(kind, name)
     if (current) this.beforeChange?.(current, next, overridden)
+    if (kind === 'sameness-group') demandGroupChange(name, next as SamenessGroup | undefined, this.#tables)
+    return [...(next ? demandGroups(next, this.#tables) : []), ...this.#checkKind(kind, name, next, together)]
+  }
+
+  #checkKind(kind: ConfigEntryKind, name: string, next: ConfigEntry | undefined, together: readonly EntryChange[]): Compare[] {
     if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next, together) : []
     if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
     if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
@@ -372,7 +408,7 @@ export class ConfigEntries {
       kind === 'service-defaults'
         ? [this.#tables.configEntry('service-intentions', name).value]
         : this.#tables.configEntries('service-intentions').value
-    for (const intentions of concerned) {
+    for (const intentions of concerned.map(asWritten)) {
       // Intentions that change together with the protocol are checked in their new form.
       if (!intentions || !hasPermissions(intentions) || isReplaced(intentions, together)) continue
       refuseOnBytes(intentions.name, this.#protocolWith(intentions.name, kind, next))
@@ -496,10 +532,12 @@ function tooLarge(changes: readonly EntryChange[]): MeshError {
 function withStoredMarks(stored: ConfigEntry | undefined, entry: ConfigEntry): ConfigEntry {
   if (stored?.kind !== 'service-intentions' || entry.kind !== stored.kind) return entry
   const former = (source: IntentionSource) =>
-    sourcesFrom(stored, source).find(each => isSameName(each.name, source.name) && each.action === 'deny')
+    sourcesFrom(stored, source).find(
+      each => isSameName(each.name, source.name) && each.action === 'deny' && each.samenessGroup === source.samenessGroup,
+    )
   return {
     ...entry,
-    sources: entry.sources.map(each => (each.peer && each.action === 'deny' ? withStoredTerms(each, former(each)) : each)),
+    sources: entry.sources.map(each => (each.action === 'deny' ? withStoredTerms(each, former(each)) : each)),
   }
 }
 

@@ -22,8 +22,9 @@ interface Grant {
 
 export function historyEvents(changes: readonly EntryChange[], view: ChangeView, cause: Cause = {}): HistoryEvent[] {
   return changes.flatMap(({ kind, name, entry }) => {
-    if (kind === 'service-intentions') return ofIntentions(name, view.intentions(name), entry as ServiceIntentions | undefined, cause)
-    if (kind === 'exported-services') return ofMembers(view, entry as ExportedServices | undefined, cause)
+    if (kind === 'service-intentions')
+      return ofIntentions(name, view.intentions(name), view.expand(entry) as ServiceIntentions | undefined, cause)
+    if (kind === 'exported-services') return ofMembers(view, view.expand(entry) as ExportedServices | undefined, cause)
     return kind === 'imported-services' ? ofImports(view, view.entry(kind, name), entry as ImportedServices | undefined, cause) : []
   })
 }

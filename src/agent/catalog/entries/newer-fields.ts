@@ -6,7 +6,8 @@ import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import type { PermissionHeader } from '../../../mesh/config/entry-members.ts'
 import type { IntentionSource } from '../../../mesh/config/intention-entry.ts'
 import { timeoutsOf } from '../../../mesh/validation/timeout-notes.ts'
-import { importsFormat, namesFormat, newerMembersFormat, revocationsFormat } from '../open-store.ts'
+import { groupsNamedBy } from '../../../mesh/sharing/group-expansion.ts'
+import { groupsFormat, importsFormat, namesFormat, newerMembersFormat, revocationsFormat } from '../open-store.ts'
 import { hostSource, registersHostSource, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
 import { MeshError } from '../../../lib/errors.ts'
@@ -24,6 +25,21 @@ interface NewerField {
 }
 
 const newerFields: readonly NewerField[] = [
+  {
+    field: 'sameness groups',
+    sinceFormat: groupsFormat,
+    isUsedBy: entry => entry.kind === 'sameness-group' || groupsNamedBy(entry).length > 0,
+  },
+  {
+    field: 'PrioritizeByLocality',
+    sinceFormat: groupsFormat,
+    isUsedBy: entry => (entry.kind === 'service-resolver' || entry.kind === 'proxy-defaults') && entry.prioritizeByLocality !== undefined,
+  },
+  {
+    field: 'the Policy of a failover',
+    sinceFormat: groupsFormat,
+    isUsedBy: entry => entry.kind === 'service-resolver' && Object.values(entry.failover ?? {}).some(each => each.policy?.mode),
+  },
   {
     field: 'AllPeers and Exceptions',
     sinceFormat: namesFormat,

@@ -1,12 +1,14 @@
 /**
  * Topics (change notifications) for one peer's part of the exports and intentions. One entry may name a thousand peers, and a change for
- * one peer must not wake the readers for all others. These topics have the same index as the config entries of their kind.
+ * one peer must not wake the readers for all others. These topics have the same index as the config entries of their kind, or as the
+ * sameness groups if that is higher.
  */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import type { Topics } from './topics.ts'
 import { isInAuditMode } from '../../../mesh/authorization/intention-sources.ts'
+import { membersOnlyIn, type SamenessGroup } from '../../../mesh/config/sameness-group.ts'
 
 /** Topic name prefix for each kind of config entry. */
 const classes = { 'exported-services': 'peer-exports', 'service-intentions': 'peer-intentions' } as const
@@ -16,7 +18,19 @@ export function peerTopic(kind: keyof typeof classes, peer: string): string {
 }
 
 export function delegatePeerTopics(topics: Topics): void {
-  for (const [kind, className] of Object.entries(classes)) topics.delegate(className, () => topics.indexOf(`config/${kind}`))
+  const ofGroups = () => topics.indexOf('config/sameness-group')
+  for (const [kind, className] of Object.entries(classes))
+    topics.delegate(className, () => Math.max(topics.indexOf(`config/${kind}`), ofGroups()))
+  topics.delegate('failover', ofGroups)
+}
+
+export const defaultGroupTopic = 'failover/default-group'
+
+/** Wakes the readers for the peers that have joined or left a sameness group, and those of the default group if it is that. */
+export function touchGroupTopics(topics: Topics, [before, after]: readonly (SamenessGroup | undefined)[], partition: string): void {
+  if (before?.defaultForFailover || after?.defaultForFailover) topics.touch(defaultGroupTopic)
+  for (const { peer } of [...membersOnlyIn(before, after, partition), ...membersOnlyIn(after, before, partition)])
+    for (const className of peer ? Object.values(classes) : []) topics.touch(`${className}/${peer}`)
 }
 
 /** Wakes the readers for each peer whose part of the entry changed. Call it for every change of a config entry. */

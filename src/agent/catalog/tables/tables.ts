@@ -31,7 +31,9 @@ import { ingressInstances } from '../entries/ingress-gateways.ts'
 import { withGateways } from '../entries/linked-services.ts'
 import { lockDelays } from '../lock-delays.ts'
 import { parseRecord, wasRemembered } from '../../store/large-records.ts'
-import { delegatePeerTopics, peerTopic, touchPeerTopics } from './peer-topics.ts'
+import type { SamenessGroup } from '../../../mesh/config/sameness-group.ts'
+import { ExpandedEntries } from './expanded-entries.ts'
+import { defaultGroupTopic, delegatePeerTopics, peerTopic, touchGroupTopics, touchPeerTopics } from './peer-topics.ts'
 import { RecordTable } from './record-table.ts'
 import { ReservationTable } from './reservation-table.ts'
 import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks, VirtualIp } from '../records.ts'
@@ -69,6 +71,7 @@ export class Tables {
   readonly #imported: ImportedTable
   readonly #kv: KvTable
   readonly #config: RecordTable<ConfigEntry>
+  readonly #entries: ExpandedEntries
   readonly #sessions: SessionTable
   readonly #queries: RecordTable<PreparedQuery>
   readonly #peerings: RecordTable<StoredPeering>
@@ -153,6 +156,7 @@ export class Tables {
     this.#imported = new ImportedTable(topics)
     this.#kv = new KvTable(topics)
     this.#config = new RecordTable(topics, 'config', { grouped: true })
+    this.#entries = new ExpandedEntries(this.#config, partition)
     delegatePeerTopics(topics)
     this.#sessions = new SessionTable(topics)
     this.#queries = new RecordTable(topics, 'query')
@@ -351,14 +355,21 @@ export class Tables {
     return this.#catalog.checksOfInstance(node, serviceId)
   }
 
+  /** The sameness groups in exports and intentions are expanded. `asWritten` returns the stored form. */
   configEntry<K extends ConfigEntryKind>(kind: K, name: string): Reading<EntryOf<K> | undefined> {
-    return this.#config.get(kind, name) as Reading<EntryOf<K> | undefined>
+    return this.#entries.get(kind, name) as Reading<EntryOf<K> | undefined>
   }
 
   configEntries<K extends ConfigEntryKind>(kind: K): Reading<EntryOf<K>[]>
   configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]>
   configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]> {
-    return this.#config.list(kind)
+    return this.#entries.list(kind)
+  }
+
+  /** Returns the sameness group that sets `DefaultForFailover`. Changes of other groups do not wake this reader. */
+  defaultGroup(): Reading<SamenessGroup | undefined> {
+    const group = this.configEntries('sameness-group').value.find(each => each.defaultForFailover)
+    return this.#topics.read(group, defaultGroupTopic)
   }
 
   /** Returns the exported-services entry. Changes for other consumers do not wake this reader, so use only the rows that name `peer`. */
@@ -677,7 +688,8 @@ export class Tables {
     const given = change.value as ConfigEntry | undefined
     // Keep the objects of unchanged peers, also after another server's write, so that what was derived from them stays cached.
     const value = before && given && listsPeers(given) && !wasRemembered(given) ? nextVersion(before, given) : given
-    touchPeerTopics(this.#topics, before, value)
+    if (change.path[0] === 'sameness-group') touchGroupTopics(this.#topics, [before, value] as SamenessGroup[], this.partitionName)
+    else touchPeerTopics(this.#topics, this.#entries.expand(before), this.#entries.expand(value))
     this.#config.apply({ ...change, value })
   }
 

@@ -41,6 +41,7 @@ import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing.t
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../sharing/effects.ts'
 import { hasProxies, proxiesOfName, proxiesOfSettings, unionOf, type Concerned } from '../../sharing/enforcing-proxies.ts'
 import { sharingView } from '../../sharing/sharing-view.ts'
+import { withGroupsExpanded } from '../../sharing/group-changes.ts'
 
 /** Maximum length of a report in a response body. */
 const maxLength = 32 * 1024
@@ -58,11 +59,12 @@ export interface Known {
 
 /** Reports on the changes that this request has committed since the previous call. Returns undefined if they do not affect access. */
 export async function reportAccess(call: Call, known?: Known): Promise<AccessReport | undefined> {
-  const changes =
+  const committed =
     currentActor()
       ?.changes?.splice(0)
       .filter(each => partitionOf(each.partition) === call.partition) ?? []
-  if (!known && changes.length === 0) return undefined
+  if (!known && committed.length === 0) return undefined
+  const changes = withGroupsExpanded(committed, call.unfiltered)
   const of = <T>(...kinds: string[]) => changes.filter(each => kinds.includes(each.kind)) as (CommittedChange & { before?: T; after?: T })[]
   const ofChangedPeers = <T>(kind: string) =>
     of<T>(kind).map(each => withChangedPeers<T | undefined, T | undefined>(each.before, each.after))
@@ -125,7 +127,7 @@ export async function reportAccess(call: Call, known?: Known): Promise<AccessRep
   const replacesKeys = known?.concerned !== undefined && changes.some(each => each.before)
   const mayRestrict = mayRevoke || hasTerms || consent.mayRestrict || settings.length > 0 || replacesKeys || known?.hasClosed
   const masked = isCutAtGateways ? changed.map(({ service, source }) => ({ service, peer: source.peer! })) : undefined
-  const restriction = mayRestrict ? { name: nameOfChanges(changes), masked } : undefined
+  const restriction = mayRestrict ? { name: nameOfChanges(committed), masked } : undefined
   const withStopped = revoked.length + unexported.length + peers.length + imports.length > 0
   const { confirmed, unconfirmed, envoys, streams } = hasProxies(concerned)
     ? await confirmRestriction(partsOf(call), { ...concerned, withStopped }, by, call.signal, restriction)

@@ -7,7 +7,7 @@ import { targetName } from '../../../mesh/explain/why-route.ts'
 import type { ServiceName } from '../../../mesh/explain/why-report.ts'
 import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import type { ChainTarget } from '../../../mesh/routing/discovery-chain.ts'
-import { readChain } from '../../catalog/entries/chains.ts'
+import { callerOn, readChain } from '../../catalog/entries/chains.ts'
 import type { ReadSet } from '../../catalog/tables/read-set.ts'
 import { isDownAtPeer } from '../../catalog/imports/down-at-peer.ts'
 import { subsetEndpoints } from '../../catalog/endpoints.ts'
@@ -17,7 +17,8 @@ import type { ViewCall } from './view.ts'
 export function failoversOf(service: string, call: ViewCall, reads: ReadSet): Map<string, { name: string; to: ServiceName }> {
   const { agent, unfiltered, caller } = call
   const found = new Map<string, { name: string; to: ServiceName }>()
-  const compiled = reads.read(readChain(unfiltered, { service, datacenter: agent.config.datacenter, trustDomain: '' }))
+  const { datacenter, nodeName } = agent.config
+  const compiled = reads.read(readChain(unfiltered, { service, datacenter, trustDomain: '', localCaller: callerOn(nodeName, unfiltered) }))
   if (!compiled.ok) return found
   const { chain } = compiled
   const nameOf = (target: ChainTarget): ServiceName => ({

@@ -10,7 +10,7 @@ import { isConfigEntryKind, type ConfigEntry, type ConfigEntryKind } from '../..
 import { defaultPartition, otherPartition } from '../../../mesh/names/partition-name.ts'
 import { listedResources, type Entry, type PolicyJson, type TokenJson, type ViewName, type Views } from '../../../wire/ui-views.ts'
 import { aclModeTopic } from '../../acl/acl-tables.ts'
-import { readChain } from '../../catalog/entries/chains.ts'
+import { callerOn, readChain } from '../../catalog/entries/chains.ts'
 import { appRows } from '../../sharing/apps.ts'
 import { sharingView } from '../../sharing/sharing-view.ts'
 import { sharingSource, viewerOf } from '../access/sharing.ts'
@@ -76,7 +76,14 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
   chain: {
     needs: readsService,
     read: ({ agent: { config, ca }, unfiltered, query }, reads) =>
-      reads.read(readChain(unfiltered, { service: query.get('name'), datacenter: config.datacenter, trustDomain: ca.trustDomain })),
+      reads.read(
+        readChain(unfiltered, {
+          service: query.get('name'),
+          datacenter: config.datacenter,
+          trustDomain: ca.trustDomain,
+          localCaller: callerOn(config.nodeName, unfiltered),
+        }),
+      ),
   },
   nodes: { hasRows: true, read: nodeRows },
   node: { read: nodeView },

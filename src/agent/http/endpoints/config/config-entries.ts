@@ -31,6 +31,7 @@ import { json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
 import { uintParam } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { type Asked, handlerDemands, permissions } from '../../needs.ts'
+import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
 
 /** The kind of entry. `empty`: a kind that Consul knows and isthmus does not store, so its lists are always empty. */
 function kindOf(text: string): { kind: ConfigEntryKind } | 'empty' | undefined {
@@ -48,7 +49,7 @@ async function write(call: Call): Promise<Reply> {
   call.caller.demandAll(writePermissions(decoded.value, call.partition))
   const entry = decoded.value
   if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
-  const stored = call.unfiltered.configEntry(entry.kind, configEntryName(entry)).value
+  const stored = asWritten(call.unfiltered.configEntry(entry.kind, configEntryName(entry)).value)
   const normal = normaliseConfigEntry(entry, call.partition)
   demandOperator(call, changedGuardedSetting(stored, normal))
   const exposesOwnPortOnly = isLimitedToOwnPort(call, stored, normal)
@@ -127,7 +128,9 @@ async function list(call: Call, known: { kind: ConfigEntryKind } | 'empty' | und
       readTogether(reads =>
         known === 'empty'
           ? []
-          : reads.read(tables.configEntries(known?.kind)).map(entry => shownEntry(withoutPeerNames(entry, call), call.unfiltered, reads)),
+          : reads
+              .read(tables.configEntries(known?.kind))
+              .map(entry => shownEntry(withoutPeerNames(asWritten(entry), call), call.unfiltered, reads)),
       ),
     { kind: 'config' },
   )

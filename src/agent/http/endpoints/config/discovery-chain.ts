@@ -2,7 +2,7 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { decode, encode } from '../../../../lib/shape.ts'
 import { ChainAnswer, ChainOverrides } from '../../../../mesh/routing/discovery-chain.ts'
-import { readChain, readChainOnce } from '../../../catalog/entries/chains.ts'
+import { callerOn, readChain, readChainOnce } from '../../../catalog/entries/chains.ts'
 import type { CompiledChain } from '../../../../mesh/routing/discovery-chain-compiler.ts'
 import { readHeaders } from '../../catalog-reads.ts'
 import { blockingRead } from '../../blocking.ts'
@@ -30,9 +30,10 @@ async function chain(call: Call): Promise<Reply> {
   const overrides = overridesOf(call)
   const datacenter = call.query.get('compile-dc') || agent.config.datacenter
   const { trustDomain } = agent.ca
+  const localCaller = callerOn(agent.config.nodeName, call.unfiltered)
   const read = overrides === undefined && datacenter === agent.config.datacenter ? readChain : readChainOnce
   const reading = await blockingRead(call, () => {
-    const compiled = read(call.unfiltered, { service, datacenter, trustDomain, overrides })
+    const compiled = read(call.unfiltered, { service, datacenter, trustDomain, overrides, localCaller })
     const address = call.unfiltered.virtualIp(service)
     return {
       value: { compiled: compiled.value, address: address.value },

@@ -109,7 +109,10 @@ export class RemoteCalls {
     const known = this.#targets.get(key)
     if (known) return known
     const { config, ca } = this.#call.agent
-    const compiled = compileChain({ service: name.service, datacenter: config.datacenter, trustDomain: ca.trustDomain }, entries)
+    const compiled = compileChain(
+      { service: name.service, datacenter: config.datacenter, trustDomain: ca.trustDomain, localCaller: {} },
+      entries,
+    )
     if (!compiled.ok) return { all: [], failover: [] }
     const { chain } = compiled
     const remote = (ids: string[]) => ids.flatMap(id => (chain.targets[id] && remoteName(chain.targets[id], chain)) ?? [])

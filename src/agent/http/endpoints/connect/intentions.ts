@@ -28,6 +28,7 @@ import { defaultPartition, otherPartition } from '../../../../mesh/names/partiti
 import { observedServices } from '../../../catalog/observed-services.ts'
 import { callingPartitions } from '../../../catalog/partition-exports.ts'
 import { droppedFieldNotes } from '../../../../mesh/validation/dropped-fields.ts'
+import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
 
 const kind = 'service-intentions'
 const decodeTexts = { prefix: 'Failed to decode request body' } as const
@@ -35,10 +36,9 @@ const decodeTexts = { prefix: 'Failed to decode request body' } as const
 const encodeIntention = (call: Call, intention: Intention) => encode(Intention, withPartitions(intention, call.unfiltered.partitionName))
 
 /** Reading needs intentions:read for the source or the destination. A source in another cluster or partition does not count. */
-export function mayRead(caller: Caller, { sourceName, sourcePeer, sourcePartition, destinationName }: Intention): boolean {
-  return (
-    (!sourcePeer && !sourcePartition && caller.may('intention', 'read', sourceName)) || caller.may('intention', 'read', destinationName)
-  )
+export function mayRead(caller: Caller, intention: Intention): boolean {
+  const isLocal = !intention.sourcePeer && !intention.sourcePartition && !intention.sourceSamenessGroup
+  return (isLocal && caller.may('intention', 'read', intention.sourceName)) || caller.may('intention', 'read', intention.destinationName)
 }
 
 /** Requires permission to read an intention that may not exist, so that only callers who could read it learn whether it exists. */
@@ -49,7 +49,7 @@ function demandRead(call: Call, intention: Intention): void {
 async function list(call: Call): Promise<Reply> {
   requireConnect(call)
   const reading = await blockingRead(call, () => call.unfiltered.configEntries(kind), { kind: 'config' })
-  const readable = call.caller.only(listIntentions(reading.value), each => mayRead(call.caller, each))
+  const readable = call.caller.only(listIntentions(reading.value.map(asWritten)), each => mayRead(call.caller, each))
   const shown = readable.map(each => withPartitions(each, call.unfiltered.partitionName))
   return json(new LazyList(await applyFilter(call.query, Intention, shown), each => encode(Intention, each)), metaHeaders(reading))
 }
@@ -89,7 +89,7 @@ function refuseOtherDestination({ unfiltered: { partitionName } }: Call, given: 
 }
 
 function isSource(each: Sources[number], { name, partition }: IntentionName): boolean {
-  return each.name === name && !each.peer && each.partition === partition
+  return each.name === name && !each.peer && !each.samenessGroup && each.partition === partition
 }
 
 function exactGet(call: Call): Reply {
@@ -97,8 +97,9 @@ function exactGet(call: Call): Reply {
   const destination = nameParam(call, 'destination')
   const { name: sourceName, peer: sourcePeer, partition: sourcePartition } = source
   demandRead(call, Intention.parse({ sourceName, sourcePeer, sourcePartition, destinationName: destination.name }))
-  const found = listIntentions(entriesTo(call.unfiltered, destination.name).value).find(
+  const found = listIntentions(entriesTo(call.unfiltered, destination.name).value.map(asWritten)).find(
     each =>
+      !each.sourceSamenessGroup &&
       each.sourceName === sourceName &&
       (each.sourcePeer ?? '') === sourcePeer &&
       each.sourcePartition === sourcePartition &&
@@ -113,7 +114,7 @@ type Sources = ServiceIntentions['sources']
 /** Changes the sources of one destination, and returns warnings. Retries up to 10 times if another write comes in between. */
 async function edit(call: Call, destination: string, change: (sources: Sources) => Sources | undefined): Promise<string[]> {
   for (let attempt = 0; attempt < 10; attempt += 1) {
-    const before = call.unfiltered.configEntry(kind, destination).value
+    const before = asWritten(call.unfiltered.configEntry(kind, destination).value)
     const sources = change(before?.sources ?? [])
     if (sources === undefined) return []
     const cas = before?.modifyIndex ?? 0
@@ -134,7 +135,7 @@ async function exactPut(call: Call): Promise<Reply> {
   const named = nameParam(call, 'source')
   const destination = nameParam(call, 'destination')
   const request = decodeBody(call.body, IntentionRequest, decodeTexts)
-  if (request.sourcePeer) throw new MeshError('invalid', 'SourcePeer field is not supported on this endpoint. Use config entries instead')
+  refusePeerSource(request)
   refuseOtherDestination(call, request.destinationPartition)
   refusePeerSpelling(call, named.name, destination.name)
   const isNamed = hasPartition(call.query.get('source')) || !request.sourcePartition
@@ -255,7 +256,8 @@ function refuseNamespaces(request: IntentionRequest): void {
 }
 
 function refusePeerSource(request: IntentionRequest): void {
-  if (request.sourcePeer) throw new MeshError('invalid', 'SourcePeer field is not supported on this endpoint. Use config entries instead')
+  const field = request.sourcePeer ? 'SourcePeer' : request.sourceSamenessGroup && 'SourceSamenessGroup'
+  if (field) throw new MeshError('invalid', `${field} field is not supported on this endpoint. Use config entries instead`)
 }
 
 /** The destination in the query; undefined if there is none. */
@@ -266,7 +268,7 @@ function destinationOf({ query }: Asked): string | undefined {
 function findById({ unfiltered, rest }: Pick<Asked, 'unfiltered' | 'rest'>): Intention | undefined {
   const id = rest.toLowerCase()
   const entries = unfiltered.configEntries(kind).value.filter(({ sources }) => sources.some(each => each.legacyId === id))
-  return listIntentions(entries).find(each => each.id === id)
+  return listIntentions(entries.map(asWritten)).find(each => each.id === id)
 }
 
 function destinationOfId(asked: Asked): string | undefined {

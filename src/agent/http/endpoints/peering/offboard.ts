@@ -13,6 +13,7 @@ import { permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
+import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 
 async function offboard(call: Call): Promise<Reply> {
   const request = decodeBody(call.body, OffboardRequest, { prefix: 'Request decode failed' })
@@ -27,6 +28,9 @@ async function offboard(call: Call): Promise<Reply> {
   // The imports from all peers would apply to the next peering of that name, so the peer gets an exception. A guest needs none.
   const withdrawal = { peer, services: [], list: peering?.guest ? ('services' as const) : undefined }
   const unimport = (isDryRun: boolean) => unimportServices({ withdrawals: [withdrawal], isDryRun }, sharingParts(call))
+  const groups = tables.configEntries('sameness-group').value.filter(each => each.members.some(member => member.peer === peer))
+  const withoutPeer = (group: SamenessGroup) => ({ ...group, members: group.members.filter(each => each.peer !== peer) })
+  for (const group of groups) agent.configEntries.beforeChange?.(group, withoutPeer(group), [])
   // The dry runs also find missing permissions, and entries that Kubernetes manages, before anything is removed.
   const [shares, imports] = [await unshare(true), await unimport(true)]
   const Removed = [
@@ -37,6 +41,7 @@ async function offboard(call: Call): Promise<Reply> {
             : `peering ${peer}${hasEnded(peering) ? '' : ', with its secrets and imported services'}`,
         ]
       : []),
+    ...groups.map(each => `sameness-group/${each.name}: the member ${peer}`),
     ...shares.differences.map(statementLine),
     ...(imports.entries.some(each => each.name === peer) ? [`imported-services/${peer}: its callers`] : []),
     ...closedPortDiff(imports.closed, askedNode(call)).map(statementLine),
@@ -48,6 +53,10 @@ async function offboard(call: Call): Promise<Reply> {
   if (request.dryRun) return json({ Removed } satisfies Removal)
   // Delete the peering first, because that alone revokes all access.
   if (peering) await agent.peerings.delete(peer)
+  // The groups go before the shares, because leaving a group may store revocations for the peer.
+  for (const group of groups)
+    if (!(await agent.configEntries.write(withoutPeer(group), group.modifyIndex)))
+      throw new MeshError('conflict', `the sameness group ${group.name} was changed at the same time; repeat the command`)
   await unshare(false)
   const { closed } = await unimport(false)
   if (mesh && hasLimits && !(await agent.configEntries.write({ ...mesh, peerLimits }, mesh.modifyIndex, { isComplete: true })))
@@ -67,6 +76,6 @@ export const offboardRoute: Route = {
     { resource: 'mesh', access: 'write' },
   ]),
   body: OffboardRequest,
-  what: 'deletes a peering with its exports, intentions, imports, ports and limits; needs intentions:write',
+  what: 'deletes a peering with its exports, intentions, imports, ports, limits and group memberships; needs intentions:write',
   handler: offboard,
 }

@@ -48,7 +48,10 @@ export async function putShare(call: Call, request: Share): Promise<{ result: Sh
   }
   // After a dry run, the warnings must be about the entries as they would be.
   const stored = storedEntries(call.unfiltered)
-  const written = new EntrySet(changes.map(each => each.after))
+  const written = new EntrySet(
+    [...changes.map(each => each.after), ...call.unfiltered.configEntries('sameness-group').value],
+    call.partition,
+  )
   const view = sharingView(
     await sourceWithProxies(call, services),
     (kind, name) => (dryRun && written.get(kind, name)) || stored(kind, name),

@@ -2,7 +2,8 @@
 import { listsPeers } from '../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../mesh/config/config-entry.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
-import { expanded, type GroupContext } from '../../mesh/sharing/group-expansion.ts'
+import { expanded, type GroupContext, groupsNamedBy } from '../../mesh/sharing/group-expansion.ts'
+import { isRevocation } from '../../mesh/sharing/share-state.ts'
 import { configEntryName } from '../../mesh/validation/config-entry-check.ts'
 import { entriesNaming } from '../catalog/entries/group-references.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
@@ -22,11 +23,9 @@ export function withGroupsExpanded(changes: readonly CommittedChange[], tables: 
     merged.set(key, { ...change, before: (merged.get(key) ?? change).before })
   }
   changes.filter(each => kinds.has(each.kind)).forEach(add)
-  for (const { partition, before, after } of [...merged.values()].filter(
-    each => each.kind === 'sameness-group' && (each.before ?? each.after),
-  ))
-    for (const entry of entriesNaming(configEntryName((before ?? after) as ConfigEntry), tables).filter(listsPeers))
-      if (!merged.has(keyOf(entry.kind, entry.name))) add({ kind: entry.kind, partition, before: entry, after: entry })
+  for (const { partition, before, after } of Array.from(merged.values()))
+    for (const entry of [before, after].flatMap(each => dependentsOf(each as ConfigEntry | undefined, tables)))
+      if (!merged.has(keyOf(entry.kind, configEntryName(entry)))) add({ kind: entry.kind, partition, before: entry, after: entry })
   const contextOf = (side: 'before' | 'after'): GroupContext => ({
     partition: tables.partitionName,
     get: <K extends ConfigEntryKind>(kind: K, name: string) => {
@@ -46,6 +45,13 @@ export function withGroupsExpanded(changes: readonly CommittedChange[], tables: 
         after: expanded(after as ConfigEntry | undefined, present),
       })),
   ]
+}
+
+/** Returns the exports and intentions whose expansion depends on the entry. A revocation for all services beats their groups. */
+function dependentsOf(entry: ConfigEntry | undefined, tables: Tables): ConfigEntry[] {
+  if (entry?.kind === 'sameness-group') return entriesNaming(entry.name, tables).filter(listsPeers)
+  if (entry?.kind !== 'service-intentions' || entry.name !== '*' || !entry.sources.some(isRevocation)) return []
+  return tables.configEntries(entry.kind).value.filter(each => groupsNamedBy(each).length > 0)
 }
 
 function keyOf(kind: string, name: string): string {

@@ -37,5 +37,5 @@ export function revocationsForRemoval(
 }
 
 function isRestricted({ requests, source }: Access): boolean {
-  return requests !== 'all' || source?.limits !== undefined || source?.expiresAt !== undefined
+  return requests !== 'all' || Boolean(source?.permissions?.length || source?.limits || source?.expiresAt)
 }

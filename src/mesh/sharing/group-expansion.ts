@@ -102,13 +102,13 @@ function writtenRows(edited: ExportedServices['services'], written: ExportedServ
 }
 
 function expandedRows(entry: ExportedServices, consumersOfGroup: (name: string) => Consumer[]): ExportedServices['services'] {
-  return entry.services.flatMap(row => {
+  return entry.services.map(row => {
     if (!row.consumers.some(each => each.samenessGroup)) return row
     const named = row.consumers.filter(each => !each.samenessGroup)
     const derived = row.consumers.flatMap(each => (each.samenessGroup ? consumersOfGroup(each.samenessGroup) : []))
     const seen = new Set(named.map(memberKey))
     const consumers = [...named, ...derived.filter(each => !seen.has(memberKey(each)) && seen.add(memberKey(each)))]
-    return consumers.length > 0 ? { ...row, consumers } : []
+    return { ...row, consumers }
   })
 }
 
@@ -203,7 +203,7 @@ function asRevocation({ name, peer, partition, precedence, type, viaGroup }: Sto
 function strictest(rivals: readonly StoredSource[]): StoredSource {
   const rank = (each: StoredSource) => (hasExpired(each) ? 0 : each.action === 'deny' ? 1 : each.permissions?.length ? 2 : 3)
   const [first, ...others] = rivals.toSorted((a, b) => rank(a) - rank(b)) as [StoredSource, ...StoredSource[]]
-  if (others.length === 0 || first.action === 'deny') return first
+  if (others.length === 0 || hasExpired(first)) return first
   const denying = others.flatMap(each => each.permissions?.filter(permission => permission.action === 'deny') ?? [])
   return {
     ...first,

@@ -1,4 +1,4 @@
-// Seeded sequences of shares, wildcards, quotas, expiries, audit mode, routes, imports, apps, ports and restores, for a peer and a guest.
+// Seeded sequences of shares, wildcards, quotas, expiries, audit mode, sameness groups, routes, imports, apps, ports and restores, for a peer and a guest.
 // After each step, the lists, the peer's terms and the reports must agree with the proxies, and a restricting step must have opened nothing.
 // ISTHMUS_STEPS and ISTHMUS_SEED choose another run.
 import assert from 'node:assert/strict'
@@ -6,6 +6,7 @@ import t from 'tap'
 import { keys } from '../../../src/agent/catalog/keys.ts'
 import { accessRules } from '../../../src/agent/http/access/rules.ts'
 import { accessDeciding, effectsOfChanges, effectsOfRestore, type Effects } from '../../../src/agent/sharing/effects.ts'
+import { withGroupsExpanded } from '../../../src/agent/sharing/group-changes.ts'
 import { importRows } from '../../../src/agent/sharing/import-rows.ts'
 import { stillPassing, unshareServices } from '../../../src/agent/sharing/unshare.ts'
 import { callerOf } from '../../../src/agent/sharing/share-request.ts'
@@ -20,6 +21,8 @@ import { managementAuthorizer } from '../../../src/mesh/acl/authorizer.ts'
 import { importsOfCaller, mayImport } from '../../../src/mesh/authorization/imports.ts'
 import { configEntryKinds, type ConfigEntry } from '../../../src/mesh/config/config-entry.ts'
 import { Peering } from '../../../src/mesh/peering/peering.ts'
+import { asWritten } from '../../../src/mesh/sharing/group-expansion.ts'
+import { permissionsOf } from '../../../src/mesh/sharing/shares.ts'
 import { rememberTerms } from '../../../src/mesh/sharing/terms.ts'
 import { configEntryName } from '../../../src/mesh/validation/config-entry-check.ts'
 import { isDeep } from '../../support/deep.ts'
@@ -36,7 +39,7 @@ const source = { tables, datacenter: 'dc1' }
 const realNow = Date.now
 let nowMs = Date.parse('2040-01-01T00:00:00Z')
 
-const entries = () => tables.configEntries().value
+const entries = () => tables.configEntries().value.map(asWritten)
 const keyOf = (entry: ConfigEntry) => keys.configEntry(entry.kind, configEntryName(entry))
 const write = (entry: any) => configEntries.write(configEntryKinds[entry.kind as 'mesh'].parse(entry), undefined, { isComplete: false })
 const inHours = (hours: number) => new Date(nowMs + hours * 3_600_000).toISOString().replace('.000', '')
@@ -89,14 +92,45 @@ const actions: Record<string, (step: Step) => Promise<{ opensNothing?: boolean; 
     return { opensNothing: true }
   },
   async deny({ service, caller, note }) {
-    const entry = tables.configEntry('service-intentions', service).value
+    const entry = asWritten(tables.configEntry('service-intentions', service).value)
     const others = entry?.sources.filter(each => each.name !== caller.name || each.peer !== caller.peer) ?? []
     const added = note(pick([], [{ ...caller, action: 'deny', description: 'expired at end of contract' }]))
     await write({ ...entry, kind: 'service-intentions', name: service, sources: [...others, ...added] })
   },
   async audit({ service }) {
-    const entry = tables.configEntry('service-intentions', service).value
+    const entry = asWritten(tables.configEntry('service-intentions', service).value)
     if (entry) await write({ ...entry, meta: entry.meta ? undefined : { 'isthmus-audit': 'true' } })
+  },
+  async members({ note }) {
+    const [name, members] = note([pick('one', 'two'), ['east', 'acme'].filter(() => random() < 0.7)] as const)
+    const former = tables.configEntry('sameness-group', name).value?.members.map(each => each.peer) ?? []
+    await write({ kind: 'sameness-group', name, members: members.map(peer => ({ peer })) })
+    return { opensNothing: members.every(each => former.includes(each)) }
+  },
+  async groupSource({ service, caller: { name }, note }) {
+    const [entry, samenessGroup] = [asWritten(tables.configEntry('service-intentions', service).value), note(pick('one', 'two'))]
+    const others = entry?.sources.filter(each => each.name !== name || each.samenessGroup !== samenessGroup) ?? []
+    const terms = pick<object>(
+      { action: 'allow' },
+      { action: 'allow', expiresAt: inHours(1) },
+      { action: 'deny' },
+      { permissions: permissionsOf({ methods: ['GET'] }) },
+    )
+    await write({
+      ...entry,
+      kind: 'service-intentions',
+      name: service,
+      sources: [...others, ...note(pick([], [{ name, samenessGroup, ...terms }], [{ name, samenessGroup, ...terms }]))],
+    })
+  },
+  async groupExport({ service, note }) {
+    const rows = asWritten(tables.configEntry('exported-services', 'default').value)?.services ?? []
+    const others = rows.map(({ name, consumers }) => ({
+      name,
+      consumers: consumers.filter(each => name !== service || !each.samenessGroup),
+    }))
+    const added = { name: service, consumers: note(pick([], [{ samenessGroup: pick('one', 'two') }])) }
+    await write({ kind: 'exported-services', name: 'default', services: [...others, added].filter(each => each.consumers.length > 0) })
   },
   async route({ note }) {
     const [name, service] = pick<[string, string]>(['api', 'stock'], ['api', 'spare'], ['stock', 'spare'])
@@ -205,7 +239,7 @@ function checkEffects({ gained, lost, gaps }: Effects, before: Decisions[], afte
       )
     // Other items may be about quotas, expiries, or calls that the test does not make.
     for (const { name, caller, text } of list.filter(
-      each => each.name !== '*' && each.caller.name !== '*' && !/routed|routes/.test(each.text),
+      each => each.name !== '*' && callers.includes(`${each.caller.name}@${each.caller.peer}`) && !/routed|routes/.test(each.text),
     ))
       if (!/instead of.*\)$/.test(text))
         assert.ok(
@@ -224,7 +258,19 @@ t.test(`lists, terms and reports agree with the proxies for ${steps} steps (seed
   const seen = { passed: 0, refused: 0, routed: 0 }
   let before = decide()
   for (let step = 0; step < steps; step++) {
-    const kind = pick(...Object.keys(actions), 'share', 'share', 'share', 'share', 'limit', 'unshare', 'route', 'save')
+    const kind = pick(
+      ...Object.keys(actions),
+      'share',
+      'share',
+      'share',
+      'share',
+      'limit',
+      'unshare',
+      'route',
+      'save',
+      'members',
+      'groupSource',
+    )
     const [service, caller] = [pick('api', 'stock', ...services, '*'), callerOf(pick(...callers, '*@east', '*@acme'))]
     const [former, choices] = [entries(), [] as unknown[]]
     try {
@@ -241,7 +287,9 @@ t.test(`lists, terms and reports agree with the proxies for ${steps} steps (seed
         return old === next ? [] : { kind: (old ?? next)!.kind, partition: undefined, before: old, after: next }
       })
       const effects =
-        kind === 'restore' ? effectsOfRestore([former, entries()], [], source) : effectsOfChanges(accessDeciding(changes), source)
+        kind === 'restore'
+          ? effectsOfRestore([former, entries()], [], source)
+          : effectsOfChanges(accessDeciding(withGroupsExpanded(changes, tables)), source)
       if (kind !== 'wait') checkEffects(await effects, before, after)
       checkShareList(after)
       if (kind === 'wait' || kind === 'restore') {

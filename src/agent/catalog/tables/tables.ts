@@ -688,9 +688,10 @@ export class Tables {
     const given = change.value as ConfigEntry | undefined
     // Keep the objects of unchanged peers, also after another server's write, so that what was derived from them stays cached.
     const value = before && given && listsPeers(given) && !wasRemembered(given) ? nextVersion(before, given) : given
-    if (change.path[0] === 'sameness-group') touchGroupTopics(this.#topics, [before, value] as SamenessGroup[], this.partitionName)
-    else touchPeerTopics(this.#topics, this.#entries.expand(before), this.#entries.expand(value))
     this.#config.apply({ ...change, value })
+    const after = this.#config.get(...change.path).value
+    if (change.path[0] === 'sameness-group') touchGroupTopics(this.#topics, [before, after] as SamenessGroup[], this.partitionName)
+    else touchPeerTopics(this.#topics, this.#entries.expand(before), this.#entries.expand(after))
   }
 
   #applyVirtualIp(change: Change): void {

@@ -1,0 +1,12 @@
+service {
+  name = "api"
+  port = 29180
+  check {
+    http     = "http://127.0.0.1:29180/health"
+    interval = "500ms"
+    timeout  = "400ms"
+  }
+  connect {
+    sidecar_service {}
+  }
+}

@@ -22,6 +22,10 @@ export const benchmarks = {
   size: at('size', 'an agent with 50,000 instances, 10,000 intentions and 100 peers, beside a tenth of each'),
   guests: at('guests', 'CPU of a handshake and of a share, and memory, with 10 and 1,000 guests'),
   hub: at('peers/hub', 'CPU of a share, a new peer and a root rotation at a hub with 10, 100 and 1,000 peers'),
+  groups: at(
+    'peers/groups',
+    "adding a member to a sameness group, and a caller's connections and memory, with 20 and 200 members and services",
+  ),
   fleet: at(
     'fleet/main',
     "a vendor's traffic, CPU and memory for 10, 100 and 1,000 idle customers, its restart and upgrade; one customer's trouble; needs root",

@@ -1,4 +1,4 @@
-/** The dialing end of a peering, without a cluster behind it. It has a CA of its own, asks for terms, acknowledges everything and exports nothing. */
+/** The dialing end of a peering, without a cluster behind it. It has a CA of its own, asks for terms, and acknowledges everything. */
 import { createPublicKey, randomUUID } from 'node:crypto'
 import { leafCertificate, newPrivateKey, privateKeyPem } from '../../src/agent/ca/certificate.ts'
 import { defaultConfig, readSettings } from '../../src/agent/ca/configuration.ts'
@@ -11,8 +11,19 @@ import { decodeToken } from '../../src/mesh/peering/peering-token.ts'
 import { serviceId } from '../../src/mesh/names/spiffe.ts'
 import { markOpen } from '../../src/wire/freshness.ts'
 import { PeeringTrustBundle } from '../../src/wire/gen/peering.ts'
-import type { ReplicationMessage } from '../../src/wire/gen/peerstream.ts'
-import { acknowledgement, formatNonce, heartbeat, resourceIds, subscription, typeUrls, upsert } from '../../src/wire/peer-stream.ts'
+import { sidecarSuffix } from '../../src/mesh/names/service-name.ts'
+import { externalSni } from '../../src/mesh/names/sni.ts'
+import { ExportedService, ExportedServiceList, type ReplicationMessage } from '../../src/wire/gen/peerstream.ts'
+import {
+  acknowledgement,
+  formatNonce,
+  heartbeat,
+  resourceIds,
+  subscription,
+  type TypeUrl,
+  typeUrls,
+  upsert,
+} from '../../src/wire/peer-stream.ts'
 import type { ClusterProcess } from '../../test/support/processes.ts'
 
 export class ScriptedPeer {
@@ -62,8 +73,25 @@ export class ScriptedPeer {
     const RootPEMs = [ca, this.#ca].flatMap(each => each?.root.rootCert ?? [])
     this.#ca = ca
     const bundle = PeeringTrustBundle.encode(PeeringTrustBundle.fromPartial({ TrustDomain: `${this.#clusterId}.consul`, RootPEMs }))
-    this.#send(upsert(typeUrls.bundle, resourceIds.bundle, formatNonce(this.#nonce), bundle.finish()))
-    await new Promise<void>(resolve => (this.#onStored = resolve))
+    await this.#store(typeUrls.bundle, resourceIds.bundle, bundle.finish())
+  }
+
+  /** Exports HTTP services behind a mesh gateway on this loopback port. Resolves when the hub has stored them. */
+  async export(services: readonly string[], Port: number): Promise<void> {
+    const domain = `${this.#clusterId}.consul`
+    await this.#store(typeUrls.list, resourceIds.list, ExportedServiceList.encode({ Services: [...services] }).finish())
+    for (const name of services) {
+      const PeerMeta = { SNI: [externalSni(name, 'hub', domain)], SpiffeID: [serviceId(domain, this.name, name)], Protocol: 'http' }
+      const Service = name + sidecarSuffix
+      const proxy = { Kind: 'connect-proxy', ID: Service, Service, Port, Proxy: { DestinationServiceName: name }, Connect: { PeerMeta } }
+      const Nodes = [{ Node: { Node: 'gateway', Address: '127.0.0.1' }, Service: { ...proxy, Weights: { Passing: 1, Warning: 1 } } }]
+      await this.#store(typeUrls.service, Service, ExportedService.encode(ExportedService.fromPartial({ Nodes })).finish())
+    }
+  }
+
+  #store(url: TypeUrl, id: string, resource: Uint8Array): Promise<void> {
+    this.#send(upsert(url, id, formatNonce(++this.#nonce), resource))
+    return new Promise(resolve => (this.#onStored = resolve))
   }
 
   /** The certificate and the key of one of its services, as PEM. */

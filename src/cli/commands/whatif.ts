@@ -15,6 +15,7 @@ import { field, parseDocument } from '../../lib/text/document.ts'
 import { isObject } from '../../lib/shape.ts'
 import { runInSlices } from '../../lib/time/slices.ts'
 import { partitionOfEntry } from '../../mesh/config/entry-partition.ts'
+import { withChange } from '../../mesh/access/group-removal.ts'
 
 const maxPrinted = 100
 
@@ -30,7 +31,7 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const { write, remove } = changeOf(document, name, partition)
     const { entries: stored, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
     const entries = stored.inPartition(partition)
-    const after = entries.changed(write, remove)
+    const after = withChange(entries, write, remove, cluster.datacenter)
     const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
     const found = await runInSlices(
       whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined }),

@@ -2,21 +2,26 @@
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Access } from '../authorization/effective-access.ts'
 import type { ServiceIntentions } from '../config/intention-entry.ts'
-import type { GroupMember, SamenessGroup } from '../config/sameness-group.ts'
+import { membersOnlyIn, type SamenessGroup } from '../config/sameness-group.ts'
 import { isSameName } from '../names/service-name.ts'
-import { asWritten } from '../sharing/group-expansion.ts'
-import { revocationOf, type ShareEntries, withIntentions } from '../sharing/shares.ts'
-import { PartnerAccess, passesAnywhere } from './partner-access.ts'
+import { asWritten, groupsNamedBy } from '../sharing/group-expansion.ts'
+import { revocationOf, type GroupedEntries, withIntentions } from '../sharing/shares.ts'
+import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
+import type { ConfigEntry } from '../config/config-entry.ts'
+import type { EntryName, EntrySet } from '../validation/entry-set.ts'
 
 /**
- * Returns the entries of `services` that need revocations before `next` replaces its group, with those added. A caller needs one if the group has denied or restricted it,
+ * Returns the `intentions` that need revocations before `next` replaces its group, with those added. A caller needs one if the group has denied or restricted it,
  * and a wildcard, another group, a route or the default policy would let it through afterwards.
  */
 export function revocationsForRemoval(
-  entries: ShareEntries,
+  entries: GroupedEntries,
   next: SamenessGroup,
-  { services, removed }: { services: readonly string[]; removed: readonly GroupMember[] },
+  intentions: readonly ServiceIntentions[],
 ): ServiceIntentions[] {
+  const removed = membersOnlyIn(entries.samenessGroup?.(next.name), next, entries.partition)
+  if (removed.length === 0) return []
+  const services = intentions.filter(each => groupsNamedBy(each).includes(next.name)).map(each => each.name)
   const samenessGroup = (name: string) => (isSameName(name, next.name) ? next : entries.samenessGroup?.(name))
   // The default policy may change later, so assume the one that opens more.
   const before = new PartnerAccess(entries, { defaultAction: 'allow' })
@@ -34,6 +39,16 @@ export function revocationsForRemoval(
       .map(each => revocationOf(each.caller))
     return revocations.length > 0 ? { ...entry, sources: [...revocations, ...entry.sources] } : []
   })
+}
+
+/** Returns the entries as a write would leave them, for a preview: with the revocations that removing members would store. */
+export function withChange(before: EntrySet, write: readonly ConfigEntry[], remove: readonly EntryName[], datacenter: string): EntrySet {
+  const { partition } = before
+  const view = { ...routedEntries(before.get.bind(before), { partition, datacenter }), partition, samenessGroup: before.samenessGroup }
+  const revocations = write.flatMap(next =>
+    next.kind === 'sameness-group' ? revocationsForRemoval(view, next, before.all('service-intentions')) : [],
+  )
+  return before.changed(revocations, []).changed(write, remove)
 }
 
 function isRestricted({ requests, source }: Access): boolean {

@@ -11,6 +11,7 @@ import type { Claims, TokenReader } from '../authorization/jwt.ts'
 import { Outcomes, type Outcome, type OutcomeCall, type OutcomeContext, type CallEnds } from './outcome.ts'
 import type { Verdict } from './why-report.ts'
 import { byteString } from '../match/path.ts'
+import { groupReferringKinds, groupsNamedBy } from '../sharing/group-expansion.ts'
 
 export interface ChangedCase {
   call: BoundaryCase
@@ -49,7 +50,7 @@ export function* whatIf(
     const isUnlinked = (service: string) => !linked[i]!.has(nameKey(service)) && linked[1 - i]!.has(nameKey(service))
     return new Outcomes(set, { ...context, isUnlinked })
   }) as [Outcomes, Outcomes]
-  const found: WhatIf = { changed: [], tried: 0, unsampled: [], cut: false, gaps: [] }
+  const found: WhatIf = { changed: [], tried: 0, unsampled: [], cut: false, gaps: missingGroups(after) }
   const unsampled = new Set<string>()
   const reached = (i: number) => () => [...(context.registered?.inMesh ?? services), ...linked[i]!.values()]
   const gateways = new Map(sets.flatMap(edgeEntries).map(entry => [`${entry.kind}/${nameKey(entry.name)}`, entry]))
@@ -77,6 +78,16 @@ export function* whatIf(
     compare(call, found, [asked => then.of(asked), asked => now.of(asked)])
   }
   return { ...found, unsampled: [...new Set([...unsampled, ...inMesh.unsampled])], cut: found.cut || inMesh.cut }
+}
+
+function missingGroups(entries: EntrySet): string[] {
+  return groupReferringKinds.flatMap(kind =>
+    entries.all(kind).flatMap(entry =>
+      groupsNamedBy(entry)
+        .filter(name => !entries.samenessGroup(name))
+        .map(name => `this change would be refused: ${kind}/${entry.name} would name the missing sameness-group ${name}`),
+    ),
+  )
 }
 
 function compare(call: BoundaryCase, found: WhatIf, judges: readonly ((call: OutcomeCall) => Outcome)[]): void {

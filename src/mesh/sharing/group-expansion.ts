@@ -30,6 +30,8 @@ export function groupOf(item: object): string | undefined {
   return 'viaGroup' in item ? (item.viaGroup as string) : undefined
 }
 
+export const groupReferringKinds = ['exported-services', 'service-intentions', 'service-resolver'] as const
+
 const namedGroups = new WeakMap<ConfigEntry, readonly string[]>()
 
 /** Returns the groups that an entry names, in lower case. */

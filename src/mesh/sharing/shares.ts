@@ -57,8 +57,10 @@ export interface ShareTerms {
 /** A changed config entry. The caller must delete an entry that has no sources or services left. */
 export type ShareEntry = ExportedServices | ServiceIntentions | ServiceResolver | ServiceDefaults
 
+export type GroupedEntries = Pick<ShareEntries, 'partition' | 'intentions' | 'protocol' | 'chain' | 'samenessGroup'>
+
 /** Returns a view in which `changed` has replaced some intentions, by lower-case name, and all intentions are expanded again. */
-export function withIntentions(entries: ShareEntries, changed: ReadonlyMap<string, ServiceIntentions>): ShareEntries {
+export function withIntentions(entries: GroupedEntries, changed: ReadonlyMap<string, ServiceIntentions>): GroupedEntries {
   const stored = (name: string) => changed.get(nameKey(name)) ?? entries.intentions(name)
   const get = ((kind, name) => (kind === 'sameness-group' ? entries.samenessGroup?.(name) : stored(name))) as GroupContext['get']
   return { ...entries, intentions: name => expanded(stored(name), { partition: entries.partition, get }) }

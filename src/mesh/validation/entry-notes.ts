@@ -21,6 +21,7 @@ import { reverseKey } from '../peering/peer-way.ts'
 import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../config/tracing-settings.ts'
 import { headerNotes } from './header-notes.ts'
+import { memberKey, membersOfGroup } from '../config/sameness-group.ts'
 
 /** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNameNotes = 5
@@ -68,6 +69,15 @@ function notesByKind(entry: ConfigEntry): string[] {
           ? routerNotes(entry)
           : []
   return [...notesOfRows(notes), ...shortTimeoutNotes(entry), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
+}
+
+/** Warns if the default sameness group prefers another member to the local instances, which a failover cannot do. */
+export function defaultGroupNotes(entry: ConfigEntry, partition: string): string[] {
+  if (entry.kind !== 'sameness-group' || !entry.defaultForFailover) return []
+  const isLocalLater = membersOfGroup(entry, partition).findIndex(each => memberKey(each) === '') > 0
+  return isLocalLater
+    ? ['DefaultForFailover tries the local instances first; to prefer another member, write a resolver with a Redirect to the group']
+    : []
 }
 
 /** Warns if an ingress gateway outside the default partition serves TLS with a certificate from the cluster's CA. */

@@ -8,6 +8,7 @@ import { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
 import { catalogScene } from '../../support/scenes/catalog-scene.ts'
 import { Catalog } from '../../../src/agent/catalog/catalog.ts'
 import { NodeService } from '../../../src/mesh/catalog/service.ts'
+import { entryOf } from '../../support/chain-entries.ts'
 
 t.test('IgnoreCase is refused until all servers know it', async t => {
   const scene = await catalogScene()
@@ -83,6 +84,23 @@ t.test('each newer field is named in the refusal', async t => {
     t.equal(problemOf(entry, 5), undefined, `${field} is accepted beside format 5`)
   }
   t.equal(problemOf({ Kind: 'proxy-defaults', Config: { contains: 'a' } }, 4), undefined, 'a key of an opaque Config is not a field')
+})
+
+t.test('sameness groups and locality settings wait for the servers of format 9', async t => {
+  const entries = {
+    'a group': { Kind: 'sameness-group', Name: 'eu' },
+    'an intention': { Kind: 'service-intentions', Sources: [{ Name: 'web', SamenessGroup: 'eu' }] },
+    'an export': { Kind: 'exported-services', Services: [{ Name: 'api', Consumers: [{ SamenessGroup: 'eu' }] }] },
+    'a redirect': { Kind: 'service-resolver', Redirect: { SamenessGroup: 'eu' } },
+    'a failover policy': { Kind: 'service-resolver', Failover: { '*': { Service: 'b', Policy: { Mode: 'order-by-locality' } } } },
+    PrioritizeByLocality: { Kind: 'proxy-defaults', PrioritizeByLocality: { Mode: 'failover' } },
+  }
+  for (const [what, entry] of Object.entries(entries))
+    t.match(
+      newerFieldProblem(entryOf(entry), format => (format > 9 ? ['b'] : [])),
+      /^the servers b would misread /,
+      what,
+    )
 })
 
 t.test('the source address host is refused until all servers know it', async t => {

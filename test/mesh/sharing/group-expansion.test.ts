@@ -123,7 +123,7 @@ t.test(`removing a member allows no call that was refused (seed ${runSeed})`, as
     const removed = membersOf(group).filter(member => !membersOf(next).some(each => isOrigin(each, member)))
     const before = accessOf([group, other, ...intentions, ...routes])
     const view: any = { ...before, partition: 'default', samenessGroup: (name: string) => (name === 'one' ? group : other) }
-    const changed = revocationsForRemoval(view, next, { services: [...services, '*'], removed })
+    const changed = revocationsForRemoval(view, next, intentions)
     revoked += changed.length
     const defaultAction = pick('allow', 'deny' as const)
     const [former, unguarded, present] = [

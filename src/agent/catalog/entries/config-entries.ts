@@ -38,9 +38,9 @@ import { routedEntries } from '../../../mesh/access/partner-access.ts'
 import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
 import { withStoredTerms } from '../../../mesh/sharing/share-state.ts'
 import { revocationsForRemoval } from '../../../mesh/access/group-removal.ts'
-import { membersOnlyIn, type SamenessGroup } from '../../../mesh/config/sameness-group.ts'
+import type { SamenessGroup } from '../../../mesh/config/sameness-group.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
-import { demandGroupChange, demandGroups, entriesNaming, noEntryWritten } from './group-references.ts'
+import { demandGroupChange, demandGroups, noEntryWritten } from './group-references.ts'
 
 /**
  * Marks a stored service-defaults entry whose missing protocol means tcp. In entries of earlier releases, it meant the protocol of
@@ -132,10 +132,7 @@ export class ConfigEntries {
 
   /** Returns the intentions that must change before the members that `next` lacks leave the group. */
   #revocationsFor(next: SamenessGroup, view: ShareEntries): ServiceIntentions[] {
-    const removed = membersOnlyIn(view.samenessGroup!(next.name), next, view.partition)
-    if (removed.length === 0) return []
-    const services = entriesNaming(next.name, this.#tables).flatMap(each => (each.kind === 'service-intentions' ? each.name : []))
-    return revocationsForRemoval({ ...view, chain: this.#chains() }, next, { services, removed })
+    return revocationsForRemoval({ ...view, chain: this.#chains() }, next, this.#tables.configEntries('service-intentions').value)
   }
 
   #chains(): ShareEntries['chain'] {

@@ -4,17 +4,15 @@ import { listed } from '../../../lib/text/listed.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import type { SamenessGroup } from '../../../mesh/config/sameness-group.ts'
 import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
-import { groupsNamedBy } from '../../../mesh/sharing/group-expansion.ts'
+import { groupReferringKinds, groupsNamedBy } from '../../../mesh/sharing/group-expansion.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import type { Compare, CompareRange } from '../../store/store.ts'
 import { unchanged } from '../commit.ts'
 import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 
-const referringKinds = ['exported-services', 'service-intentions', 'service-resolver'] as const
-
 export function entriesNaming(group: string, tables: Pick<Tables, 'configEntries'>): ConfigEntry[] {
-  const all = referringKinds.flatMap((kind): ConfigEntry[] => tables.configEntries(kind).value)
+  const all = groupReferringKinds.flatMap((kind): ConfigEntry[] => tables.configEntries(kind).value)
   return all.filter(entry => groupsNamedBy(entry).includes(nameKey(group)))
 }
 

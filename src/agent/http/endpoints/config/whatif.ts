@@ -24,6 +24,7 @@ import { protocolNotes } from './protocol-notes.ts'
 import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../lib/time/slices.ts'
+import { withChange } from '../../../../mesh/access/group-removal.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
 
@@ -39,7 +40,7 @@ async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply
   const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
   caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
   const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
-  const after = before.changed(write, remove)
+  const after = withChange(before, write, remove, agent.config.datacenter)
   const registrations = readRegistrations(unfiltered).value
   const readable = (names: string[]) => caller.only(names, name => caller.may('service', 'read', name))
   const services = readable([...registrations.services.values()].filter(each => each.isInMesh).map(each => each.name))

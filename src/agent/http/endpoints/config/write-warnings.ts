@@ -3,7 +3,7 @@ import type { AdviceText } from '../../../../lib/text/advice.ts'
 import { namePortAdvice } from '../../../../mesh/catalog/kubernetes.ts'
 import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
-import { datacenterNotes, entryNotes, sharedCaNotes } from '../../../../mesh/validation/entry-notes.ts'
+import { datacenterNotes, defaultGroupNotes, entryNotes, sharedCaNotes } from '../../../../mesh/validation/entry-notes.ts'
 import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../../mesh/validation/restrictions.ts'
 import { resolverTimeoutNotes } from '../../../../mesh/validation/timeout-notes.ts'
 import { unknownPeerNotes } from '../../../../mesh/validation/unknown-peer-notes.ts'
@@ -77,7 +77,12 @@ export function warningSource({ agent, unfiltered, caller }: Pick<Call, 'agent' 
 
 /** Warnings that depend only on the entry itself, so they can be shown to an unauthenticated caller. */
 export function ownNotes(entry: ConfigEntry, datacenter: string, partition: string): string[] {
-  return [...entryNotes(entry), ...datacenterNotes(entry, datacenter), ...sharedCaNotes(entry, partition)]
+  return [
+    ...entryNotes(entry),
+    ...datacenterNotes(entry, datacenter),
+    ...sharedCaNotes(entry, partition),
+    ...defaultGroupNotes(entry, partition),
+  ]
 }
 
 /** Warnings about how the entry interacts with other config entries. */

@@ -11,7 +11,8 @@ import { loudly } from '../support/go-program.ts'
 import { ClusterProcess, until } from '../support/processes.ts'
 import { admit, peer, reach, reachesState, Tenant, upstreamsTo, type WithApi } from '../support/scenes/tenant.ts'
 import { consulBin, ConsulProcess } from './consul-process.ts'
-import { envoyBin, EnvoyProcess } from './live/envoy-process.ts'
+import { registerServices, startEnvoys } from './consul-services.ts'
+import { envoyBin, type EnvoyProcess } from './live/envoy-process.ts'
 
 const skip = loudly(consulBin === undefined ? 'CONSUL_BIN is not set: no partition was peered with a real Consul' : undefined)
 const withoutEnvoy = skip || loudly(envoyBin === undefined ? 'ENVOY_BIN is not set: no partition called a real Envoy' : undefined)
@@ -27,22 +28,6 @@ interface Instance {
 function imported(cluster: WithApi, name: string): Promise<Instance['Service']> {
   const read = async () => ((await cluster.api('GET', `/v1/health/connect/api?peer=${name}`)).json as Instance[])[0]?.Service
   return until(`api of ${name} is imported`, read)
-}
-
-/** Registers a mesh gateway and three services with sidecars. Returns the flags and the port of each Envoy. */
-async function register(consul: ConsulProcess, app: number, Upstreams: object[]): Promise<[name: string, flags: string[], port: number][]> {
-  const [gateway, ...sidecars] = (await freePorts(4)) as [number, ...number[]]
-  const put = (body: object) => consul.api('PUT', '/v1/agent/service/register', { Address: '127.0.0.1', ...body })
-  await consul.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
-  await put({ Kind: 'mesh-gateway', Name: 'gateway', Port: gateway })
-  const envoys: [string, string[], number][] = [['gateway', ['-gateway', 'mesh', '-proxy-id', 'gateway'], gateway]]
-  for (const [i, Name] of ['api', 'db', 'web'].entries()) {
-    const Proxy = { DestinationServiceName: Name, DestinationServiceID: Name, LocalServicePort: app, ...(Name === 'web' && { Upstreams }) }
-    await put({ Name, Port: app })
-    await put({ Kind: 'connect-proxy', Name: `${Name}-sidecar-proxy`, Port: sidecars[i], Proxy })
-    envoys.push([Name, ['-sidecar-for', Name], sidecars[i]!])
-  }
-  return envoys
 }
 
 void t.test('partitions as peers of Consul', { skip }, async t => {
@@ -63,7 +48,7 @@ void t.test('partitions as peers of Consul', { skip }, async t => {
   const upstreams = Object.entries({ one: toA, two: toB }).flatMap(([DestinationPeer, own]) =>
     ['api', 'db'].map((DestinationName, i) => ({ DestinationName, DestinationPeer, LocalBindPort: own[i] })),
   )
-  const envoys = await register(consul, (app.address() as AddressInfo).port, upstreams)
+  const envoys = await registerServices(consul, (app.address() as AddressInfo).port, upstreams)
   await Promise.all([peer([consul, 'one'], [a, 'partner']), peer([b, 'partner'], [consul, 'two'])])
   const Services = ['api', 'db'].map(Name => ({ Name, Consumers: [{ Peer: 'one' }, { Peer: 'two' }] }))
   await consul.api('PUT', '/v1/config', { Kind: 'exported-services', Name: 'default', Services })
@@ -88,9 +73,7 @@ void t.test('partitions as peers of Consul', { skip }, async t => {
 
   await t.test('calls', { skip: withoutEnvoy }, async t => {
     await Promise.all([admit(a, 'partner'), admit(b, 'partner'), admit(consul, 'one', 'two')])
-    const start = async ([name, flags, port]: (typeof envoys)[number]) =>
-      running.push(await EnvoyProcess.start(consul, name, [...flags, '-token', token], () => Promise.resolve(port)))
-    await Promise.all(envoys.map(start))
+    await startEnvoys(consul, envoys, token, running)
     await t.resolves(reach([...toA, ...toB], [...both('team-a'), ...both('team-b')]), 'an Envoy reaches each partition')
     await admit(b)
     await t.resolves(reach([...toA, ...toB], [...both('team-a'), ...denied]), 'and is denied by one of them')

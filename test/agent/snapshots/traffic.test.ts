@@ -127,6 +127,18 @@ t.test('near endpoints come before far ones where the registration asks for it, 
   )
 })
 
+t.test('PrioritizeByLocality of proxy-defaults applies to local services, unless their resolver turns it off', async t => {
+  const here = { region: 'eu', zone: 'a' }
+  await world.meshService('web', { upstreams: [upstream('api'), upstream('db', { localBindPort: 9002 })] }, undefined, here)
+  await write({ Kind: 'service-resolver', Name: 'api', PrioritizeByLocality: { Mode: 'failover' } })
+  t.same(told('api')?.balance?.near, here, "the resolver's mode applies")
+  t.equal(told('db')?.balance, undefined, 'only to its own service')
+  await write({ Kind: 'proxy-defaults', Name: 'global', PrioritizeByLocality: { Mode: 'failover' } })
+  await write({ Kind: 'service-resolver', Name: 'api', PrioritizeByLocality: { Mode: 'none' } })
+  t.same(told('db')?.balance?.near, here, 'the default applies without a resolver')
+  t.equal(told('api')?.balance, undefined, "the resolver's mode wins")
+})
+
 t.test('a plan has the defaults, and a peer is not judged by what its apps answer unless that is asked for', async t => {
   await peeredWeb()
   const plan = () => {

@@ -35,20 +35,22 @@ const app = createHttpServer((_, response) => response.end('first')).listen(0, '
 await Promise.all([idleGateway, app].map(each => once(each, 'listening')))
 const portOf = (server: typeof idleGateway) => (server.address() as AddressInfo).port
 
-/** Starts the member that serves the first name. */
-async function startFirstMember(hub: ClusterProcess, Name: string): Promise<ClusterProcess> {
+/** Starts the member that serves the called names, all with one app. */
+async function startFirstMember(hub: ClusterProcess, Services: string[]): Promise<ClusterProcess> {
+  const [Name, ...aliases] = Services as [string, ...string[]]
   const first = await ClusterProcess.start('first')
   endsWithUs(first.agent)
   await peer([hub, 'first'], [first, 'hub'])
   await first.api('PUT', '/v1/config', http)
   await first.api('PUT', '/v1/agent/service/register', { Name, Port: portOf(app), Connect: { SidecarService: {} } })
-  await first.api('PUT', '/v1/isthmus/shares', { Services: [Name], Callers: ['web@hub'] })
+  for (const alias of aliases) await first.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: alias, Redirect: { Service: Name } })
+  for (const each of Services) await first.api('PUT', '/v1/isthmus/shares', { Services: [each], Callers: ['web@hub'] })
   endsWithUs(await first.proxy('sidecar', 'sidecar', '--for', Name))
   endsWithUs(await first.proxy('gateway', 'gateway', '--address', `127.0.0.1:${(await freePorts(1))[0]}`))
   return first
 }
 
-async function openConnections(cluster: ClusterProcess, proxy: string): Promise<number> {
+async function openedConnections(cluster: ClusterProcess, proxy: string): Promise<number> {
   const { text } = await call(cluster.adminPort(proxy), '/metrics')
   return [...text.matchAll(/^isthmus_proxy_connections_total\S* (\d+)/gm)].reduce((sum, [, count]) => sum + Number(count), 0)
 }
@@ -57,8 +59,12 @@ async function measure(size: number): Promise<(string | number)[]> {
   const services = Array.from({ length: size }, (_, i) => `service-${i}`)
   const hub = await HubCluster.start(dist, 0)
   const { cluster, peers } = hub
-  const write = (entry: object) => cluster.api('PUT', '/v1/config', entry)
-  const first = await startFirstMember(cluster, services[0]!)
+  const write = async (body: object) => {
+    const { status, text } = await call(cluster.ports.http, '/v1/config', { method: 'PUT', body, timeoutMs: 300_000 })
+    if (status !== 200) throw new Error(`PUT /v1/config: ${status} ${text}`)
+  }
+  const called = services.slice(0, Number(values.upstreams))
+  const first = await startFirstMember(cluster, called)
   // The last peer is the one that joins and leaves the group.
   await forEachOf(
     size,
@@ -78,17 +84,19 @@ async function measure(size: number): Promise<(string | number)[]> {
     await cluster.api('PUT', '/v1/catalog/register', { Node: 'apps', Address: '127.0.0.1', Service: { Service: Name, Port: 1 } })
     await write({ Kind: 'service-intentions', Name, Sources: [{ Name: 'web', SamenessGroup: 'all', Action: 'allow' }] })
   }
+  const exportedFromMs = performance.now()
   await write({
     Kind: 'exported-services',
     Name: 'default',
     Services: services.map(Name => ({ Name, Consumers: [{ SamenessGroup: 'all' }] })),
   })
-  const ports = await freePorts(Math.min(size, Number(values.upstreams)))
+  const exportMs = (performance.now() - exportedFromMs).toFixed(0)
+  const ports = await freePorts(called.length)
   const Upstreams = ports.map((LocalBindPort, i) => ({ DestinationName: services[i], LocalBindPort }))
   const sidecar = await hub.sidecar('web', 1, { Upstreams })
   idleConnections = 0
-  await until('the first member serves', async () => (await call(ports[0]!, '/')).text === 'first', 120_000)
-  for (let i = 0; i < 200; i += 1) await call(ports[0]!, '/')
+  for (const port of ports) await until('the first member serves', async () => (await call(port, '/')).text === 'first', 120_000)
+  for (let i = 0; i < 200; i += 1) await call(ports[i % ports.length]!, '/')
 
   const agent = cluster.agent.child.pid!
   const samples = { addMs: [] as number[], agentCpuMs: [] as number[], sidecarCpuMs: [] as number[], removeMs: [] as number[] }
@@ -108,18 +116,20 @@ async function measure(size: number): Promise<(string | number)[]> {
     samples.sidecarCpuMs.push((cpuMicros(sidecar) - before[1]!) / 1000)
     samples.removeMs.push(await timed(size))
   }
-  const connections = idleConnections + (await openConnections(first, 'gateway'))
+  const connections = [await openedConnections(first, 'gateway'), idleConnections]
   await Promise.all([hub.stop(), first.stop()])
-  return [size, ...Object.values(samples).map(each => quantile(each, 0.5).toFixed(0)), connections, ...memory]
+  return [size, exportMs, ...Object.values(samples).map(each => quantile(each, 0.5).toFixed(0)), ...connections, ...memory]
 }
 
 const columns = [
   'Members and services',
+  'Export all to all, ms',
   'Add a member, ms',
   "Agent's CPU, ms",
   "Sidecar's CPU, ms",
   'Remove it, ms',
-  "Sidecar's connections",
+  'Connections to the first member',
+  'To the others',
   'Sidecar, MiB',
   'Agent, MiB',
 ]

@@ -82,7 +82,7 @@ await t.test('removing a member closes its connections, and opens nothing that t
   held.write('x')
   await once(held, 'data')
   const closed = once(held.resume(), 'close').catch(() => {})
-  t.notMatch(await run(west, 'whatif', file(groupOf('north'))), /deny.*allow/, 'whatif predicts no opening')
+  t.notMatch(await run(west, 'whatif', file(groupOf('north'))), /\+ allow/, 'whatif predicts no opening')
   t.match(await write(groupOf('north')), /web@partner-east has lost its share of db[^]*exit 0$/)
   await t.resolves(closed, 'the open connection is closed')
   t.equal(await statusOf('/admin'), 403, 'the wildcard does not take over')

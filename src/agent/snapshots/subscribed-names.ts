@@ -6,6 +6,7 @@ import { names, type NameResource, type UpstreamName } from '../../mesh/snapshot
 import { nameKey, shown } from '../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode, type Upstream } from '../../mesh/catalog/service.ts'
 import { captureSettings } from '../../mesh/plan/transparent.ts'
+import { membersOfGroup } from '../../mesh/config/sameness-group.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import { callableNames } from './callable-names.ts'
 import { addCaptured, capturedAddresses } from './captured-addresses.ts'
@@ -102,10 +103,18 @@ export function refusalOf(
   if (hasAddress || builder.read(tables.connectInstances(service, peer)).length > 0) return undefined
   const hasInstances = builder.read(tables.instances(service, peer)).length > 0
   if (peer !== '') return hasInstances ? undefined : refused('unexported', `the peer ${peer} does not export ${service} to this cluster`)
+  if (isInDefaultGroup(service, builder, { tables })) return undefined
   if (hasInstances) return refused('unavailable', `${service} is registered without a sidecar`)
   const exporter = builder.read(tables.peerings()).find(each => builder.read(tables.virtualIp(service, each.name)))
   const hint = exporter ? ` (that of the peer ${exporter.name} is ${hostOf({ service, peer: exporter.name })})` : ''
   return refused('unknown', `this cluster has no service named ${service}, or the token may not read it${hint}`)
+}
+
+/** True if a member of the default sameness group exports the service, which then needs no local registration to have a name. */
+function isInDefaultGroup(service: string, builder: SnapshotBuilder, { tables }: Pick<SnapshotContext, 'tables'>): boolean {
+  return membersOfGroup(builder.read(tables.defaultGroup()), tables.partitionName).some(({ peer, partition }) =>
+    peer ? builder.read(tables.virtualIp(service, peer)) : partition && builder.read(tables.foreign(partition).exports(service)),
+  )
 }
 
 function refused(reason: string, text: string): NameResource {

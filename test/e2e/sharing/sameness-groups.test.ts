@@ -100,6 +100,8 @@ await t.test('a plain name fails over to the default group, if the imports allow
   await registerWeb(east, [{ DestinationName: 'api', LocalBindPort: port }])
   await passes('/', port)
   t.match(await run(east, 'why', 'web', 'api'), /api@west/, 'why follows the failover')
+  const byName = await run(east, 'run', '--as', 'web', '--', 'curl', '-sSf', 'http://api.virtual.consul/')
+  t.match(byName, /exit 0$/, 'a call by name needs no local registration of the service')
   await east.api('PUT', '/v1/config', { Kind: 'imported-services', Name: 'west', Services: [{ Name: 'api', Callers: ['job'] }] })
   t.not(await statusOf('/', port), 200, 'an import for another caller refuses it')
 })

@@ -75,6 +75,11 @@ export class GrpcClient extends Client {
     }
   }
 
+  /** True if the last connection attempt has failed at the egress proxy. */
+  get hasProxyFailed(): boolean {
+    return this.#proxyProblem !== undefined
+  }
+
   /** Adds the problem of the egress proxy, if any, to the reason of a failed call. */
   explain(reason: string): string {
     return this.#proxyProblem === undefined || reason.includes(this.#proxyProblem) ? reason : `${reason}; ${this.#proxyProblem}`

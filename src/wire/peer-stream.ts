@@ -38,6 +38,7 @@ export const grpcCodes = {
   unknown: 2,
   invalidArgument: 3,
   deadlineExceeded: 4,
+  alreadyExists: 6,
   permissionDenied: 7,
   resourceExhausted: 8,
   failedPrecondition: 9,
@@ -45,6 +46,9 @@ export const grpcCodes = {
   internal: 13,
   unavailable: 14,
 } as const
+
+/** The trailer in which an isthmus acceptor says why it refuses a stream. Consul's status codes do not tell the causes apart. */
+export const refusalTrailer = 'x-isthmus-refusal'
 
 /** Formats a nonce as eight hex digits. Each direction of a stream has one counter for all types. */
 export function formatNonce(counter: number): string {

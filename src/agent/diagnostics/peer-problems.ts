@@ -1,9 +1,9 @@
 /** Reports why a peering does not work, as far as this side can know it. A partner that has not accepted its invitation is no outage. */
 import { X509Certificate } from 'node:crypto'
-import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
+import { type AdviceText, advised, isthmus, isthmusThere } from '../../lib/text/advice.ts'
 import { sentence } from '../../lib/text/sentence.ts'
 import { unexpectedName } from '../../mesh/peering/partner-meta.ts'
-import { type PeeringHealth, refusedKeysText } from '../../mesh/peering/peering-health.ts'
+import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { type StoredPeering, type TrustBundle, hasEnded, isAway } from '../../mesh/peering/peering.ts'
 import { type PeerCondition, shortTime } from '../../mesh/records/traffic-summary.ts'
 import { namesExportedTo } from '../../mesh/routing/exported.ts'
@@ -54,11 +54,19 @@ function ofCopy({ stored: { name }, health: { copy, isCopyActive } }: Link): Fou
 }
 
 /** Reports an invitation that a cluster with another name has accepted. A cluster states its own name, so an impostor is not found. */
-function ofName({ stored, scene }: Link): Found | undefined {
+function ofName({ stored, health, scene }: Link): Found | undefined {
   const { name } = stored
   const stated = unexpectedName(stored)
   if (stated === undefined || hasEnded(stored)) return undefined
   const isOther = stated !== name && scene.tables.peering(stated).value !== undefined
+  // The roots of each name are still those of its own cluster, so new invitations repair this. Otherwise they would be refused.
+  if (isOther && health.refusedBundle?.cause === 'other-peer')
+    return {
+      kind: 'peer-misnamed',
+      severity: 'critical',
+      text: `The partner ${stated} has accepted the invitation of ${name}, and its CA roots are refused under that name.`,
+      advice: advised`Send each partner its own new invitation, which keeps the shares: ${isthmus`invite ${name} --renew`}, and ${isthmus`invite ${stated} --renew`}`,
+    }
   return {
     kind: 'peer-misnamed',
     severity: isOther ? 'critical' : 'warning',
@@ -91,7 +99,7 @@ function ofStream(link: Link): Found | undefined {
     return {
       kind: 'peer-pending',
       text: `The former keys of ${peer} are refused, and it has not accepted the new invitation yet.`,
-      advice: advised`Its operator runs "isthmus replace-keys", and then "${isthmus`accept FILE --renew`}".`,
+      advice: `Its operator runs "isthmus replace-keys", and then "${isthmusThere`accept FILE --renew`}".`,
     }
   if (state !== 'ACTIVE') return undefined
   const silent = { kind: 'peer-silent', advice: askOperator(link) } as const
@@ -146,22 +154,23 @@ function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
 function ofTrust({ condition: { peer, state }, health: { refusedBundle, refusedOwnBundle }, scene }: Link): Found | undefined {
   if (state !== 'ACTIVE') return undefined
   const refused = (text: string, advice: AdviceText): Found => ({ kind: 'trust-refused', severity: 'critical', text, advice })
-  if (refusedBundle === refusedKeysText)
+  if (refusedBundle?.cause === 'refused-keys')
     return refused(
       `${peer} has connected with its former keys, which are refused because a copy may have them.`,
       advised`Ask its operator to run "isthmus replace-keys", and send a new invitation: ${isthmus`invite ${peer} --renew`}`,
     )
-  if (refusedOwnBundle?.includes(refusedKeysText))
+  if (refusedOwnBundle?.cause === 'refused-keys')
     return refused(
       `${peer} refuses the keys of this host, because a copy may have them.`,
       'Ask it for a new invitation, and first run: isthmus replace-keys',
     )
   // Hosts that were cloned from one image after `up` have the same trust domain.
-  const advice = (refusedBundle ?? refusedOwnBundle)?.endsWith('belongs to another peer')
-    ? 'One cluster cannot be two partners. Offboard its other name; or, if the hosts come from one image, purge and set up the later one anew.'
-    : 'Tell its operator.'
-  if (refusedBundle !== undefined) return refused(`The CA roots of ${peer} are refused: ${refusedBundle}.`, advice)
-  if (refusedOwnBundle !== undefined) return refused(`${peer} refuses the CA roots of this cluster: ${refusedOwnBundle}.`, advice)
+  const advice =
+    (refusedBundle ?? refusedOwnBundle)?.cause === 'other-peer'
+      ? 'One cluster cannot be two partners. Offboard its other name; or, if the hosts come from one image, purge and set up the later one anew.'
+      : 'Tell its operator.'
+  if (refusedBundle !== undefined) return refused(`The CA roots of ${peer} are refused: ${refusedBundle.text}.`, advice)
+  if (refusedOwnBundle !== undefined) return refused(`${peer} refuses the CA roots of this cluster: ${refusedOwnBundle.text}.`, advice)
   const bundle = scene.tables.trustBundle(peer).value
   if (!bundle || scene.nowMs < rootExpiryMs(bundle)) return undefined
   return refused(`All CA roots of ${peer} have expired.`, "Check this host's clock, and ask its operator to rotate the CA.")

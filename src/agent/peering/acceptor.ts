@@ -15,7 +15,7 @@ import {
 } from '../../wire/gen/peerstream.ts'
 import { PeeringServerAddresses } from '../../wire/gen/peering.ts'
 import { generationsOf, isMarked, termOf, extensionsOf, peerVersionOf } from '../../wire/freshness.ts'
-import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert } from '../../wire/peer-stream.ts'
+import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert, refusalTrailer } from '../../wire/peer-stream.ts'
 import type { SessionMonitor } from '../lib/session-monitor.ts'
 import { actingAs, refineActor } from '../lib/actor.ts'
 import { addressOfCall, monitorOfCall } from './grpc-sessions.ts'
@@ -204,7 +204,7 @@ export class Acceptor implements PeerStreamHandlers {
     if (generation > (peering.peerGeneration ?? 0)) await this.#options.records.noteGeneration(peering, generation)
     else if (!anew && isBusy(peering.id, term)) {
       const text = `failed to register stream: there is an active stream for the given PeerID "${peering.id}"`
-      stream.close({ code: grpcCodes.unknown, message: text })
+      stream.close({ code: grpcCodes.unknown, message: text, refusal: 'duplicate' })
       return
     }
     // The stream must also open while the store cannot write.
@@ -225,7 +225,7 @@ export class Acceptor implements PeerStreamHandlers {
     if (id === '') return invalid('initial subscription request must specify a PeerID')
     if (!isUuid(id)) return { code: grpcCodes.internal, message: `failed to find PeerID: ${id.slice(0, 256)}` }
     const peering = this.#options.tables.peeringById(id)
-    if (!peering) return invalid(`initial subscription for unknown PeerID: ${id}`)
+    if (!peering) return { ...invalid(`initial subscription for unknown PeerID: ${id}`), refusal: 'deleted' }
     if (peering.peerId !== undefined && peering.peerId !== '') {
       return invalid('expected PeerID to be empty; the wrong end of peering is being dialed')
     }
@@ -234,7 +234,7 @@ export class Acceptor implements PeerStreamHandlers {
     }
     const { secrets, modRevision } = await this.#options.records.secrets(id)
     if (secrets?.role !== 'acceptor') {
-      return { code: grpcCodes.internal, message: 'unable to authorize connection, peering must be re-established' }
+      return { code: grpcCodes.internal, message: 'unable to authorize connection, peering must be re-established', refusal: 'secret' }
     }
     const authorized = authorize(secrets, secret)
     if (!authorized) {
@@ -244,7 +244,7 @@ export class Acceptor implements PeerStreamHandlers {
         this.#options.logger.warn({ peer: peering.name }, text)
       }
       this.#refusedAt.set(peering.name, modRevision)
-      return { code: grpcCodes.permissionDenied, message: 'invalid peering stream secret' }
+      return { code: grpcCodes.permissionDenied, message: 'invalid peering stream secret', refusal: 'secret' }
     }
     if (!authorized.promoted) return this.#replaced(peering, open) ?? { peering, anew: false, open }
     // Only the first Open after a token was redeemed stores the peer's location; later ones do not change it.
@@ -266,7 +266,7 @@ export class Acceptor implements PeerStreamHandlers {
     const message = `the ${side} server was replaced by another one, which was restored from its backup. ${replacedAdvice}`
     if (!this.#replacedLogged.has(name)) logger.warn({ peer: name }, `refused a peering stream: ${message}`)
     this.#replacedLogged.add(name)
-    return { code: grpcCodes.permissionDenied, message }
+    return { code: grpcCodes.permissionDenied, message, refusal: 'replaced' }
   }
 }
 
@@ -278,7 +278,7 @@ function invalid(message: string): Status {
 }
 
 function deleted(id: string): Status {
-  return { code: grpcCodes.aborted, message: `peering is marked as deleted: ${id}` }
+  return { code: grpcCodes.aborted, message: `peering is marked as deleted: ${id}`, refusal: 'deleted' }
 }
 
 const uuidError = 'index error: UUID must be 36 characters'
@@ -339,11 +339,13 @@ class AcceptedStream implements Link {
   /** Nothing to do: a gRPC server ends its side by sending the status. */
   halfClose(): void {}
 
-  close({ code, message }: Status): void {
+  close({ code, message, refusal }: Status): void {
     if (this.finished) return
     this.finished = true
+    const metadata = new Metadata()
+    if (refusal) metadata.set(refusalTrailer, refusal)
     if (code === grpcCodes.ok) this.#call.end()
-    else this.#call.emit('error', { code, details: message, metadata: new Metadata() })
+    else this.#call.emit('error', { code, details: message, metadata })
   }
 
   pause(): void {

@@ -15,6 +15,7 @@ import { OutageLog } from './outage-log.ts'
 import { probeServers, RecentProbe } from './server-probe.ts'
 import type { Status } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
+import { streamRefusal } from './warnings.ts'
 
 export interface DialerOptions {
   transport: PeerTransport
@@ -215,7 +216,7 @@ export class Dialer {
       this.#reopening = undefined
       return
     }
-    if (status.message.includes('there is an active stream')) this.#isDoubled = true
+    if (streamRefusal(status) === 'duplicate') this.#isDoubled = true
     this.#outage.ended(target.address, status)
     const kind = waitKind(status)
     if (kind !== 'ordinary') this.#again(kind)
@@ -233,10 +234,11 @@ function isAddresses({ Payload: payload }: ReplicationMessage): boolean {
   return payload?.$case === 'response' && payload.value.ResourceURL === typeUrls.addresses
 }
 
-function waitKind({ code, message }: Status): WaitKind {
+function waitKind(status: Status): WaitKind {
+  const { code } = status
   if (code === grpcCodes.failedPrecondition) return 'again'
   if (code === grpcCodes.resourceExhausted) return 'oversized'
   // The peer deleted or forgot this peering; that rarely changes, so retry slowly.
-  if (code === grpcCodes.aborted || (code === grpcCodes.invalidArgument && message.includes('unknown PeerID'))) return 'unwanted'
+  if (code === grpcCodes.aborted || streamRefusal(status) === 'deleted') return 'unwanted'
   return 'ordinary'
 }

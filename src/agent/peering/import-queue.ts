@@ -3,6 +3,7 @@
  * acknowledged only once it is stored. A newer state of a resource replaces the queued one, so the queue is never longer than the number of
  * resources. The peer's service list waits for all earlier items, because it deletes the services that it does not name.
  */
+import type { Status } from './session-state.ts'
 import type { Evidence } from '../../mesh/peering/freshness.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
 import { Operation, ExportedServiceList, type ReplicationMessage_Response } from '../../wire/gen/peerstream.ts'
@@ -212,7 +213,7 @@ export function startNext(importQueue: ImportQueue): { ticket: number; change: C
 export function finish(
   importQueue: ImportQueue,
   ticket: number,
-  error: string | undefined,
+  error: Status | undefined,
 ): { item: Item; answers: ReplicationMessage[] } | undefined {
   const item = importQueue.running.get(ticket)
   if (!item) return undefined
@@ -220,7 +221,7 @@ export function finish(
   const answers = item.nonces.map(nonce =>
     error === undefined
       ? acknowledgement(item.url, nonce)
-      : refusal(item.url, nonce, grpcCodes.internal, upsertError(item.url, item.id, error)),
+      : refusal(item.url, nonce, error.code, upsertError(item.url, item.id, error.message)),
   )
   return { item, answers }
 }

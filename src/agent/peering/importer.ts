@@ -3,9 +3,10 @@
  * the peer. Each peer has limits on what it may store. The peer's trust domain and partition are pinned by its first trust bundle, and can
  * be neither this cluster's nor another peer's.
  */
+import { grpcCodes } from '../../wire/peer-stream.ts'
+import type { StoreError } from './session-state.ts'
 import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { refusedKeysText } from '../../mesh/peering/peering-health.ts'
 import { isHostPort } from '../../mesh/peering/peering-token.ts'
 import { rememberTerms } from '../../mesh/sharing/terms.ts'
 import type { Catalog } from '../catalog/catalog.ts'
@@ -67,7 +68,7 @@ export class Importer {
   }
 
   /** Returns the problem, or undefined once the change is durable. */
-  async apply(change: Change): Promise<string | undefined> {
+  async apply(change: Change): Promise<StoreError | undefined> {
     if (this.#closed) return 'the peering is being closed'
     const work = this.#store(change).catch(messageOf)
     this.#busy.add(work)
@@ -99,7 +100,7 @@ export class Importer {
     await Promise.all(this.#busy)
   }
 
-  async #store(change: Change): Promise<string | undefined> {
+  async #store(change: Change): Promise<StoreError | undefined> {
     switch (change.kind) {
       case 'service':
         return this.#storeService(change)
@@ -147,7 +148,7 @@ export class Importer {
     return undefined
   }
 
-  async #storeBundle({ trustDomain, rootPems, exportedPartition }: Extract<Change, { kind: 'bundle' }>): Promise<string | undefined> {
+  async #storeBundle({ trustDomain, rootPems, exportedPartition }: Extract<Change, { kind: 'bundle' }>): Promise<StoreError | undefined> {
     const { tables, records, peer, ownTrustDomain } = this.#options
     // Ignore the stored trust domain of a guest. It is only a placeholder, which is replaced when the guest is converted to a peer.
     const stored = tables.peering(peer).value?.guest ? undefined : tables.trustBundle(peer).value
@@ -168,7 +169,8 @@ export class Importer {
       return `it is of the partition "${partition}", but the peering was made with "${clip(partitionOf(remote.partition))}"; peer again with a token as it was generated`
     const bundle = { peer, trustDomain, rootPems, exportedPartition }
     if (stored?.trustDomain !== trustDomain || String(stored.rootPems) !== String(rootPems)) {
-      if (await records.peerKeys.refuses(bundle, stored === undefined)) return refusedKeysText
+      if (await records.peerKeys.refuses(bundle, stored === undefined))
+        return { code: grpcCodes.permissionDenied, message: 'its keys were refused, because a copy of the host may have them' }
       await records.peerKeys.remember(stored)
     }
     await records.putTrustBundle(bundle)
@@ -224,11 +226,12 @@ export function bundleProblem(
   trustDomain: string,
   rootPems: readonly string[],
   known: { own: string; pinned: string | undefined; others: readonly { peer: string; trustDomain: string }[] },
-): string | undefined {
+): StoreError | undefined {
   if (!/^[a-z0-9][a-z0-9._-]{0,254}$/.test(trustDomain)) return `"${clip(trustDomain)}" is not a trust domain`
   if (isGuestTrustDomain(trustDomain)) return `trust domain "${trustDomain}" is reserved for guests`
   if (trustDomain === known.own) return `trust domain "${trustDomain}" is this cluster's own`
-  if (known.others.some(other => other.trustDomain === trustDomain)) return `trust domain "${trustDomain}" belongs to another peer`
+  if (known.others.some(other => other.trustDomain === trustDomain))
+    return { code: grpcCodes.alreadyExists, message: `trust domain "${trustDomain}" belongs to another peer` }
   if (known.pinned !== undefined && known.pinned !== trustDomain) {
     return `trust domain "${trustDomain}" is not "${known.pinned}", by which this peer is known; peer again to accept it`
   }

@@ -91,8 +91,8 @@ export class PeeringRuntime {
   }
 
   /** Why the last stream ended, until the peer answers on another one. */
-  get lastError(): string | undefined {
-    return this.#driver?.status.alive ? undefined : this.#last?.error?.message
+  get lastError(): SessionStatus['error'] {
+    return this.#driver?.status.alive ? undefined : this.#last?.error
   }
 
   get rttMs(): number | undefined {

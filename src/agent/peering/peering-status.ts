@@ -12,7 +12,7 @@ import { factsOf, importedFreshness, peeringFreshness, setFreshness, summarize, 
 import { streamStatusOf, type PeeringRuntime } from './peering-runtime.ts'
 import type { PeeringCondition } from './metrics.ts'
 import type { SessionStatus } from './session-state.ts'
-import { duplicateWarning, isDateError, tokenWarning, warningsOf, lostUpdates, streamRefusal } from './warnings.ts'
+import { duplicateWarning, isDateError, tokenWarning, warningsOf, lostUpdates, streamRefusal, bundleRefusal } from './warnings.ts'
 import { waysOf } from './ways.ts'
 
 export interface PeeringStatusOptions {
@@ -59,14 +59,14 @@ export class PeeringStatus {
   health({ id, state }: Peering, mayProbe: boolean): PeeringHealth {
     const live = hasEnded({ state }) ? undefined : this.#options.live(id)
     const { status, lastError: error } = live ?? {}
-    const refusal = streamRefusal(error)
+    const refusal = error && streamRefusal(error)
     return {
-      error,
+      error: error?.message,
       refusal,
       fault: mayProbe && state !== 'ACTIVE' && !refusal ? live?.dialFault() : undefined,
       needsToken: this.#options.needsToken(id),
-      refusedBundle: status?.refusedBundle,
-      refusedOwnBundle: status?.lastNack?.url === typeUrls.bundle ? status.lastNack.message : undefined,
+      refusedBundle: status?.refusedBundle && bundleRefusal(status.refusedBundle),
+      refusedOwnBundle: status?.lastNack?.url === typeUrls.bundle ? bundleRefusal(status.lastNack) : undefined,
       lostUpdates: status ? [...lostUpdates(status)] : [],
       isCopyActive: live?.hasDuplicate === true,
     }
@@ -87,7 +87,7 @@ export class PeeringStatus {
       const live = hasEnded(peering) ? undefined : this.#options.live(peering.id)
       const status = live?.status
       if (status?.connected && status.peerSkewMs !== undefined) return [{ peer: peering.name, skewMs: status.peerSkewMs }]
-      return isDateError(live?.lastError ?? '') ? [{ peer: peering.name }] : []
+      return isDateError(live?.lastError?.message ?? '') ? [{ peer: peering.name }] : []
     })
   }
 

@@ -73,7 +73,10 @@ export interface RedeemOptions {
   random: () => number
 }
 
-type Exchange = { ok: true; streamSecret: string } | { ok: false; code: number; attempts: { address: string; error: Status }[] }
+/** The error of one attempt at one address. */
+type Failure = Status & { hasProxyFailed: boolean | undefined }
+
+type Exchange = { ok: true; streamSecret: string } | { ok: false; code: number; attempts: { address: string; error: Failure }[] }
 
 /** At least this many addresses are tried even after `windowMs`, because one silent server uses up the whole window. */
 const leastAddresses = 5
@@ -84,7 +87,7 @@ async function exchangeWithRetries(
   token: PeeringToken,
   { transport, clock, random }: RedeemOptions,
 ): Promise<Exchange> {
-  const attempts: { address: string; error: Status }[] = []
+  const attempts: { address: string; error: Failure }[] = []
   const request = { PeerID: token.peerId, EstablishmentSecret: token.establishmentSecret }
   const end = clock.monotonicMs() + windowMs
   for (let i = 0; ; i += 1) {
@@ -92,7 +95,7 @@ async function exchangeWithRetries(
     const answer = await transport.exchange(target, request, connectMs)
     if (answer.ok) return answer
     const { code } = answer.status
-    attempts.push({ address: target.address, error: answer.status })
+    attempts.push({ address: target.address, error: { ...answer.status, hasProxyFailed: answer.hasProxyFailed } })
     const waitMs = 150 * (1 + 0.25 * random())
     const over = clock.monotonicMs() + waitMs >= end && attempts.length >= Math.min(targets.length, leastAddresses)
     if (code === grpcCodes.permissionDenied || over) return { ok: false, code, attempts }
@@ -116,10 +119,11 @@ function exchangeError({ code, attempts }: Extract<Exchange, { ok: false }>, cau
   return new MeshError(code === grpcCodes.unavailable ? 'unavailable' : 'invalid', text, cause)
 }
 
-function nextStep({ code, message }: Status, address: string): string {
+function nextStep({ code, message, hasProxyFailed }: Failure, address: string): string {
   if (code === grpcCodes.failedPrecondition) return 'the peer may be electing a leader: try again'
   if (code !== grpcCodes.unavailable && code !== grpcCodes.deadlineExceeded) return "look at the log of the peer's server"
-  if (message.includes('egress proxy ')) return 'if the peer needs no proxy, check that it runs and add its address to NO_PROXY'
+  if (hasProxyFailed) return 'if the peer needs no proxy, check that it runs and add its address to NO_PROXY'
+  // gRPC reports a failed handshake only in the words of OpenSSL and Node.
   if (/certificate|altname|self.signed|SSL|TLS/i.test(message)) {
     return 'a server other than that of the token answers there: generate a new token at the peer, with -server-external-addresses if it has another address'
   }

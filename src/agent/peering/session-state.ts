@@ -2,6 +2,7 @@
  * The state of a peering stream, its events and effects, and what can be read from the state: its status for operators, and when the next tick is
  * due. session.ts has the transitions.
  */
+import type { StreamRefusal } from '../../mesh/peering/peering-health.ts'
 import type { ReplicationMessage } from '../../wire/gen/peerstream.ts'
 import { newDigestCheck, type DigestCheck } from './digest-check.ts'
 import { newImportQueue, type Change, type ImportQueue } from './import-queue.ts'
@@ -56,18 +57,18 @@ export interface SessionStatus {
   lastReceiveMs: number | undefined
   lastSendMs: number | undefined
   /** The last refusal by the peer; cleared when it accepts a resource of the same type. */
-  lastNack: { atMs: number; url: string; message: string } | undefined
+  lastNack: (Status & { atMs: number; url: string }) | undefined
   /** The last refusal of a peer's resource; cleared when that resource is accepted. */
   lastRefusal: { atMs: number; url: string; id: string; message: string } | undefined
   /** Why the peer's trust bundle is currently refused; undefined if it is not refused. */
-  refusedBundle: string | undefined
+  refusedBundle: Status | undefined
   /** The last trust bundle of this cluster that the peer has acknowledged, encoded. */
   acknowledgedBundle?: Uint8Array | undefined
   oversized: Oversized[]
   /** Freshness of what was imported. */
   digestCheck: DigestCheck
   /** Why the stream ended; undefined while it runs and after a regular end. */
-  error: { atMs: number; message: string } | undefined
+  error: (Omit<Status, 'code'> & { atMs: number }) | undefined
 }
 
 export interface SessionState {
@@ -100,7 +101,7 @@ export type Event =
    * from what was written. This event precedes a message with a digest. Without an audit, the digest is compared with what was written.
    */
   | { type: 'audited'; altered: readonly string[]; held: readonly string[] }
-  | { type: 'stored'; ticket: number; error?: string }
+  | { type: 'stored'; ticket: number; error?: StoreError }
   /** The transport has written everything. */
   | { type: 'drained' }
   /** `sinceDataMs` is the time since the connection last received bulk data, behind which heartbeats may be queued. */
@@ -110,12 +111,17 @@ export type Event =
   /** This agent is shutting down; the peering stays. */
   | { type: 'leave' }
   /** The peer finished sending, or the stream broke with `error`. */
-  | { type: 'ended'; error?: { code: number; message: string } }
+  | { type: 'ended'; error?: Status }
 
 export interface Status {
   code: number
   message: string
+  /** Why an isthmus acceptor refuses the stream. */
+  refusal?: StreamRefusal
 }
+
+/** Why a resource was not stored. A plain text is sent with the code `internal`, as in Consul. */
+export type StoreError = string | Status
 
 export type Effect =
   | { type: 'send'; message: ReplicationMessage }

@@ -30,6 +30,7 @@ import {
   type Now,
   type SessionState,
   type Status,
+  type StoreError,
 } from './session-state.ts'
 
 /** How long the peer gets to close the stream after a Terminated message. */
@@ -200,7 +201,7 @@ function receiveRequest(state: SessionState, request: ReplicationMessage_Request
   else if (request.Error) {
     const url = request.ResourceURL
     const message = request.Error.message.slice(0, maxReasonLength)
-    state.status.lastNack = { atMs: now.wallMs, url, message }
+    state.status.lastNack = { atMs: now.wallMs, url, code: request.Error.code, message }
     effects.push({
       type: 'notice',
       message: 'peer refused a resource',
@@ -237,7 +238,8 @@ function store(state: SessionState, effects: Effect[]): void {
   for (const { ticket, change } of startNext(state.importQueue)) effects.push({ type: 'store', ticket, change })
 }
 
-function stored(state: SessionState, ticket: number, error: string | undefined, effects: Effect[], now: Now): void {
+function stored(state: SessionState, ticket: number, given: StoreError | undefined, effects: Effect[], now: Now): void {
+  const error = typeof given === 'string' ? { code: grpcCodes.internal, message: given } : given
   const done = finish(state.importQueue, ticket, error)
   if (!done || state.phase !== 'open') return
   const { item } = done
@@ -252,7 +254,7 @@ function stored(state: SessionState, ticket: number, error: string | undefined, 
     if (lastRefusal?.url === item.url && lastRefusal.id === item.id) state.status.lastRefusal = undefined
   } else {
     if (item.change.kind === 'bundle') state.status.refusedBundle = error
-    refused(state, item.url, item.id, error, effects, now)
+    refused(state, item.url, item.id, error.message, effects, now)
   }
   store(state, effects)
   if (!isBusy(state)) idle(digestCheck)
@@ -358,6 +360,7 @@ function ended(state: SessionState, error: Status | undefined, effects: Effect[]
   }
   const message = error === undefined ? 'stream ended unexpectedly' : `unexpected error receiving from the stream: ${error.message}`
   close(state, effects, now, { code: grpcCodes.unknown, message }, error?.message ?? message)
+  if (error?.refusal && state.status.error) state.status.error.refusal = error.refusal
 }
 
 /** Closes the stream with the status code that makes a Consul dialer reconnect within 8 s instead of up to 64 s. */

@@ -4,6 +4,7 @@
  */
 import { createSecureContext } from 'node:tls'
 import { credentials, Metadata, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
+import { streamRefusals } from '../../mesh/peering/peering-health.ts'
 import type { Clock } from '../../lib/clock.ts'
 import type { DialFault } from '../../lib/dial/dial-fault.ts'
 import { grpcReason } from '../lib/grpc-reason.ts'
@@ -11,7 +12,7 @@ import { dialer } from '../../lib/dial/dialer.ts'
 import { trustOnly } from '../../lib/tls/tls-trust.ts'
 import { GrpcClient } from '../../wire/grpc-client.ts'
 import type { ExchangeSecretRequest, ReplicationMessage } from '../../wire/gen/peerstream.ts'
-import { grpcCodes, messageLimits, peerStreamService } from '../../wire/peer-stream.ts'
+import { grpcCodes, messageLimits, peerStreamService, refusalTrailer } from '../../wire/peer-stream.ts'
 import { monitorDialled } from './grpc-sessions.ts'
 import type { Link, StreamHandler } from './driver.ts'
 import { probeServer } from './server-probe.ts'
@@ -39,7 +40,7 @@ export interface PeerTransport {
     target: Target,
     request: ExchangeSecretRequest,
     connectMs: number,
-  ): Promise<{ ok: true; streamSecret: string } | { ok: false; status: Status }>
+  ): Promise<{ ok: true; streamSecret: string } | { ok: false; status: Status; hasProxyFailed?: boolean }>
   /** Opens a stream and starts the session that `begin` returns. `over` is called once, when the stream has ended. */
   openStream(
     target: Target,
@@ -74,6 +75,7 @@ export const grpcTransport: PeerTransport = {
         resolve({
           ok: false,
           status: { code: grpcCodes.deadlineExceeded, message: client.explain(`no connection within ${connectMs / 1000} s`) },
+          hasProxyFailed: client.hasProxyFailed,
         })
         call.cancel()
       }, connectMs)
@@ -89,7 +91,11 @@ export const grpcTransport: PeerTransport = {
           client.close()
           resolve(
             error
-              ? { ok: false, status: { code: error.code, message: client.explain(grpcReason(error.details)) } }
+              ? {
+                  ok: false,
+                  status: { code: error.code, message: client.explain(grpcReason(error.details)) },
+                  hasProxyFailed: client.hasProxyFailed,
+                }
               : { ok: true, streamSecret: response!.StreamSecret },
           )
         },
@@ -140,14 +146,15 @@ export const grpcTransport: PeerTransport = {
       })
       // Every call ends with exactly one status. The 'error' event repeats it and needs a listener.
       call.on('error', () => undefined)
-      call.on('status', ({ code, details }) => {
+      call.on('status', ({ code, details, metadata }) => {
         finished = true
         patience.cancel()
         connecting?.cancel()
         client.close()
+        const refusal = streamRefusals.find(each => metadata.get(refusalTrailer).includes(each))
         const status: Status =
           silentMs === undefined
-            ? { code, message: client.explain(grpcReason(details)) }
+            ? { code, message: client.explain(grpcReason(details)), ...(refusal && { refusal }) }
             : { code: grpcCodes.unavailable, message: client.explain(`no answer within ${silentMs / 1000} s`) }
         handler.ended(status.code === grpcCodes.ok ? undefined : status)
         resolve()

@@ -1,17 +1,28 @@
 /** Warnings of a peering for operators: what is missing or refused, and what to do about it. */
 import { listed } from '../../lib/text/listed.ts'
-import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
+import type { BundleRefusal, StreamRefusal } from '../../mesh/peering/peering-health.ts'
 import type { Peering, PeeringFreshness } from '../../mesh/peering/peering.ts'
-import { messageLimits } from '../../wire/peer-stream.ts'
+import { messageLimits, grpcCodes } from '../../wire/peer-stream.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
-import type { SessionStatus } from './session-state.ts'
+import type { SessionStatus, Status } from './session-state.ts'
 
-/** Classifies the peer's refusal of a stream. Consul's protocol tells these apart only by their fixed texts. */
-export function streamRefusal(error = ''): PeeringHealth['refusal'] {
-  if (/unknown PeerID|marked as deleted/.test(error)) return 'deleted'
-  if (/invalid peering stream secret|must be re-established/.test(error)) return 'secret'
-  if (error.includes('there is an active stream')) return 'duplicate'
-  return error.includes('server was replaced by another one') ? 'replaced' : undefined
+type StreamError = Omit<Status, 'code'>
+
+/** Classifies the peer's refusal of a stream. Consul and earlier releases send no `refusal`, so only their fixed texts tell. */
+export function streamRefusal({ refusal, message }: StreamError): StreamRefusal | undefined {
+  if (refusal) return refusal
+  if (/unknown PeerID|marked as deleted/.test(message)) return 'deleted'
+  if (/invalid peering stream secret|must be re-established/.test(message)) return 'secret'
+  if (message.includes('there is an active stream')) return 'duplicate'
+  return message.includes('server was replaced by another one') ? 'replaced' : undefined
+}
+
+/** Classifies the refusal of a trust bundle. Earlier releases send the code `internal` for every cause, so only their texts tell. */
+export function bundleRefusal({ code, message: text }: Status): BundleRefusal {
+  if (code === grpcCodes.permissionDenied) return { text, cause: 'refused-keys' }
+  if (code === grpcCodes.alreadyExists) return { text, cause: 'other-peer' }
+  if (text.includes('its keys were refused')) return { text, cause: 'refused-keys' }
+  return { text, cause: text.endsWith('belongs to another peer') ? 'other-peer' : undefined }
 }
 
 const refusalAdvice = {
@@ -22,10 +33,10 @@ const refusalAdvice = {
 }
 
 /** The next step, for errors that only an operator can resolve. */
-function adviceOn(error: string): string {
+function adviceOn(error: StreamError): string {
   const refusal = streamRefusal(error)
   if (refusal) return refusalAdvice[refusal]
-  return isDateError(error) ? '; check the clock of this server and of the peer' : ''
+  return isDateError(error.message) ? '; check the clock of this server and of the peer' : ''
 }
 
 /** Whether an error is about a certificate's validity period. gRPC reports a failed handshake only as a message. */
@@ -60,11 +71,10 @@ export function warningsOf(
       `the peer is connected, yet has not confirmed all that it exports ${since}; imported data may be stale: check for rejected resources here, or ask its operator to check the agent`,
     )
   }
-  if (!status.connected && status.error)
-    warnings.push(`the stream to the peer ended: ${status.error.message}${adviceOn(status.error.message)}`)
+  if (!status.connected && status.error) warnings.push(`the stream to the peer ended: ${status.error.message}${adviceOn(status.error)}`)
   if (status.refusedBundle !== undefined) {
     warnings.push(
-      `the trust bundle of the peer is refused: ${status.refusedBundle}; its services cannot be called until its operator changes that`,
+      `the trust bundle of the peer is refused: ${status.refusedBundle.message}; its services cannot be called until its operator changes that`,
     )
   }
   warnings.push(...lostUpdates(status))
@@ -83,5 +93,5 @@ export function* lostUpdates({ oversized, lastNack, lastRefusal, refusedBundle }
   for (const { id, bytes } of oversized)
     yield `${id} is not exported: its definitions take ${bytes} bytes and a message at most ${messageLimits.sent}; register fewer or smaller instances under this name`
   if (lastNack) yield `the peer refused the last update: ${lastNack.message}`
-  if (lastRefusal && lastRefusal.message !== refusedBundle) yield `refused ${lastRefusal.id} from the peer: ${lastRefusal.message}`
+  if (lastRefusal && lastRefusal.message !== refusedBundle?.message) yield `refused ${lastRefusal.id} from the peer: ${lastRefusal.message}`
 }

@@ -35,6 +35,11 @@ export function isthmus(parts: TemplateStringsArray, ...values: (string | readon
   return { text: commandLine(command), commands: [command] }
 }
 
+/** Builds a command for another host or operator. It is plain text, so the CLI does not append its flags. */
+export function isthmusThere(...command: Parameters<typeof isthmus>): string {
+  return isthmus(...command).text
+}
+
 /** Builds a text that keeps the commands of its values, as in advised`Start one: ${isthmus`gateway`}`. */
 export function advised(parts: TemplateStringsArray, ...values: AdviceText[]): AdviceText {
   const text = String.raw({ raw: parts }, ...values.map(plainText))

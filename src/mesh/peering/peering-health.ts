@@ -11,16 +11,25 @@ export interface ServerFault extends DialFault {
   acceptingAddress?: string | undefined
 }
 
+export const streamRefusals = ['deleted', 'secret', 'duplicate', 'replaced'] as const
+export type StreamRefusal = (typeof streamRefusals)[number]
+
+export interface BundleRefusal {
+  text: string
+  /** Set for the causes that have their own advice: the keys may have been copied, or the trust domain belongs to another peer. */
+  cause: 'refused-keys' | 'other-peer' | undefined
+}
+
 export interface PeeringHealth {
   /** Why the peer refuses the stream. */
-  refusal?: 'deleted' | 'secret' | 'duplicate' | 'replaced' | undefined
+  refusal?: StreamRefusal | undefined
   /** The message with which the last stream ended. */
   error?: string | undefined
   fault?: ServerFault | 'pending' | undefined
   needsToken: boolean
   /** Why this cluster refuses the peer's trust bundle, and (below) why the peer refuses this cluster's. */
-  refusedBundle?: string | undefined
-  refusedOwnBundle?: string | undefined
+  refusedBundle?: BundleRefusal | undefined
+  refusedOwnBundle?: BundleRefusal | undefined
   /** Describes each resource that was too large or was refused. */
   lostUpdates: string[]
   isCopyActive: boolean
@@ -28,6 +37,3 @@ export interface PeeringHealth {
   hasRefusedKeys?: boolean
   invitationExpiryMs?: number | undefined
 }
-
-/** The reason with which a bundle is refused. The peer gets it in a NACK, and compares it. */
-export const refusedKeysText = 'its keys were refused, because a copy of the host may have them'

@@ -40,7 +40,7 @@ void t.test('bundles that are refused', async t => {
   t.equal(problem('new.consul', [root]), undefined)
   t.equal(problem('pinned.consul', [root], 'pinned.consul'), undefined)
   t.match(problem('own.consul', [root]), /this cluster's own/)
-  t.match(problem('b.consul', [root]), /belongs to another peer/)
+  t.match(problem('b.consul', [root]), { code: 6, message: /belongs to another peer/ })
   t.match(problem('new.consul', [root], 'pinned.consul'), /peer again to accept it/)
   for (const bad of ['', 'UPPER.consul', 'a b', '../x', 'x'.repeat(300)]) t.match(problem(bad, [root]), /is not a trust domain/, bad)
   t.match(problem('new.consul', []), /needs 1 to 64 roots/)

@@ -193,7 +193,7 @@ void t.test('a refused trust bundle is remembered until a good one comes', async
   const bundle = upsert(typeUrls.bundle, 'roots', '00000001', new Uint8Array(0))
   hand.hear(bundle)
   hand.do({ type: 'stored', ticket: 1, error: 'it claims our trust domain' })
-  t.equal(hand.state.status.refusedBundle, 'it claims our trust domain')
+  t.equal(hand.state.status.refusedBundle?.message, 'it claims our trust domain')
   hand.hear(bundle)
   hand.do({ type: 'stored', ticket: 2 })
   t.equal(hand.state.status.refusedBundle, undefined)

@@ -4,15 +4,19 @@
  */
 import { hash } from 'node:crypto'
 import type { CommittedChange } from '../../agent/lib/actor.ts'
+import type { TokenIssuer } from '../../agent/peering/token-issuer.ts'
+import { establishWarnings } from '../../agent/sharing/establish-warnings.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { plainText } from '../../lib/text/advice.ts'
 import { peeringTokenIn } from '../../wire/invitation.ts'
 import { corePath, type ConfigMap, type CustomResource } from '../api/objects.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
 import { guestOf } from '../resources/guest-spec.ts'
 import { peeringKinds as kinds } from '../resources/kinds.ts'
 import { parseSpec, PeeringSpec } from '../resources/specs.ts'
-import { asResource, isOperators, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
+import { asResource, isOperators, notesSource, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { Enforcement, type ResourceScope } from './enforcement.ts'
+import { sendResourceEvent } from './events.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 
 /** This annotation on a Secret holds the name and id of the peering that the Secret's token is for. */
@@ -118,7 +122,8 @@ async function accept(scope: Scope, { metadata }: CustomResource, secret: TokenS
   })
 }
 
-async function dial({ parts }: Scope, { metadata }: CustomResource, secret: TokenSecret, meta: Record<string, string>): Promise<void> {
+async function dial(scope: Scope, { metadata }: CustomResource, secret: TokenSecret, meta: Record<string, string>): Promise<void> {
+  const { parts } = scope
   const { name, key, stored } = secret
   const peeringToken = Buffer.from(stored?.data?.[key] ?? '', 'base64')
     .toString()
@@ -130,5 +135,20 @@ async function dial({ parts }: Scope, { metadata }: CustomResource, secret: Toke
   if (peeringToken === '')
     throw invalid(`the token is missing; run: kubectl create secret generic ${name} -n ${metadata.namespace} --from-file ${key}=TOKEN_FILE`)
   const request = { peerName: metadata.name, peeringToken: peeringTokenIn(peeringToken), meta: { ...meta, [digestMeta]: digest } }
-  await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request))
+  const issuer = await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request))
+  await postWarnings(scope, metadata.name, issuer)
+}
+
+/** The warnings of a token are events, because the next pass would remove them from the resource's status. */
+async function postWarnings(scope: Scope, peer: string, issuer: TokenIssuer): Promise<void> {
+  const { namespace } = scope.cluster.settings
+  const deletionOf = (name: string) => {
+    const source = scope.parts.tables.peering(name).value?.meta?.[sourceMeta]
+    return source && `kubectl delete ${source} -n ${namespace}`
+  }
+  const dialer = kinds.find(each => each.kind === 'PeeringDialer')!
+  for (const warning of establishWarnings({ ...notesSource(scope), mayReadImports: true, deletionOf }, peer, issuer)) {
+    const event = { type: 'Warning', reason: 'PeerNameInDoubt', message: plainText(warning) } as const
+    await sendResourceEvent(scope.cluster, dialer, `${namespace}/${peer}`, event)
+  }
 }

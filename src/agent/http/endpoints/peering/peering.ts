@@ -8,13 +8,14 @@ import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
 import { decodeInvitation, type EstablishResult } from '../../../../wire/invitation.ts'
 import { dialledAddresses } from '../../../peering/redeem-token.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
+import { establishWarnings } from '../../../sharing/establish-warnings.ts'
+import { sharingSource, viewerOf } from '../../access/sharing.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { empty, json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { permission } from '../../needs.ts'
-import { establishWarnings } from './establish-warnings.ts'
 import { invitationRoute, forgetCopyRoute, updatePartnerRoute } from './invitations.ts'
 
 const shared = {
@@ -65,7 +66,8 @@ async function establish(call: Call): Promise<Reply> {
     peeringToken: /ISTHMUS\s/.test(request.peeringToken) ? decodeInvitation(request.peeringToken).peeringToken : request.peeringToken,
     meta: request.meta ?? undefined,
   })
-  const warnings = establishWarnings(call, request.peerName, issuer)
+  const reader = { ...sharingSource(call), visible: call.agent.tables, mayReadImports: viewerOf(call).allows('mesh', 'read') }
+  const warnings = establishWarnings(reader, request.peerName, issuer)
   return json({
     Warnings: warnings.length > 0 ? warnings.map(plainText) : undefined,
     Commands: commandsIn(...warnings),

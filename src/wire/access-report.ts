@@ -106,6 +106,8 @@ export const OffboardRequest = z.object({ peer: z.string().min(1).max(256), dryR
 export interface Removal {
   /** Descriptions of what was removed, such as `token ID (service api)`. */
   Removed: string[]
+  /** Names the files of `isthmus apply` that still list a removed item. */
+  Warnings?: string[] | undefined
   /** Absent after a dry run. */
   Access?: AccessReport | undefined
 }

@@ -50,7 +50,9 @@ async function offboard(call: Call): Promise<Reply> {
   if (Removed.length === 0)
     throw new MeshError('not-found', `there is no peering, export or intention for ${peer}; "isthmus peering list" shows the names`)
   if (imports.entries.some(each => each.name !== peer)) Removed.push(`imported-services/*: the imports from all peers, for ${peer}`)
-  if (request.dryRun) return json({ Removed } satisfies Removal)
+  const notes = [...shares.notes, ...imports.notes]
+  const Warnings = notes.length > 0 ? notes : undefined
+  if (request.dryRun) return json({ Removed, Warnings } satisfies Removal)
   // Delete the peering first, because that alone revokes all access.
   if (peering) await agent.peerings.delete(peer)
   // The groups go before the shares, because leaving a group may store revocations for the peer.
@@ -63,6 +65,7 @@ async function offboard(call: Call): Promise<Reply> {
     throw new MeshError('conflict', 'the mesh entry was changed at the same time; repeat the command')
   return json({
     Removed,
+    Warnings,
     Access: await reportAccess(call, closed.length > 0 ? { services: [hostService], hasClosed: true } : {}),
   } satisfies Removal)
 }

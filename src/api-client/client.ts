@@ -4,6 +4,7 @@
  */
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import { unescape } from 'node:querystring'
+import { readCommandsHeader } from '../lib/text/commands-header.ts'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { messageOf, errorDetailHeader, readErrorHeaders } from '../lib/errors.ts'
 import { readLimited } from '../lib/net/read-limited.ts'
@@ -49,6 +50,8 @@ export class AgentClient {
   readonly partition: string | undefined
   /** The values of `X-Isthmus-Access` in all responses so far, including those of clients from `inPartition` (wire/access-report.ts). */
   accessHeaders: string[] = []
+  /** True if the last response came from an earlier release, which does not list the commands of its advice. */
+  omitsCommands = false
   readonly #flags: HttpFlags
   readonly #context: Environment
   #target!: Target
@@ -149,6 +152,7 @@ export class AgentClient {
     const answer = await this.#exchange(method, path, call)
     if (isForHttps(answer.status, answer.body)) throw needsHttps(this.#target)
     if (answer.headers['x-consul-results-filtered-by-acls'] === 'true') this.#wasFiltered = true
+    this.omitsCommands = readCommandsHeader(answer.headers) === undefined
     this.accessHeaders.push(...[answer.headers['x-isthmus-access'] ?? []].flat())
     if (answer.status >= 300 && (!also.includes(answer.status) || isUnknownPath(answer))) throw this.#unexpected(answer, path)
     return answer

@@ -7,17 +7,17 @@ import { visibleLines } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import { readAccessHeader, reportLines, type AccessReport, type Removal } from '../wire/access-report.ts'
 import type { AgentCall } from './command.ts'
-import { withFlags } from './with-flags.ts'
+import { withFlags, type Adviser } from './with-flags.ts'
 
-type Output = Pick<AgentCall, 'context' | 'sameAgent'>
+type Output = Adviser & Pick<AgentCall, 'context'>
 
-export function printAccess({ context, sameAgent }: Output, reports: readonly AccessReport[]): void {
-  const lines = reports.flatMap(each => reportLines(each)).map(line => withFlags(adviceOf(line), sameAgent))
+export function printAccess({ context, ...adviser }: Output, reports: readonly AccessReport[]): void {
+  const lines = reports.flatMap(each => reportLines(each)).map(line => withFlags(adviceOf(line), adviser))
   for (const line of new Set(lines)) context.stderr.write(`${line}\n`)
 }
 
-export function printWarnings({ context, sameAgent }: Output, warnings: readonly string[] = [], commands?: string[][]): void {
-  for (const text of warnings) context.stderr.write(`Warning: ${withFlags(withCommands(visibleLines(text), commands), sameAgent)}\n`)
+export function printWarnings({ context, ...adviser }: Output, warnings: readonly string[] = [], commands?: string[][]): void {
+  for (const text of warnings) context.stderr.write(`Warning: ${withFlags(withCommands(visibleLines(text), commands), adviser)}\n`)
 }
 
 export function printAccessHeaders(output: Output, headers: readonly string[]): void {
@@ -29,9 +29,10 @@ export function printAccessHeaders(output: Output, headers: readonly string[]): 
 
 /** Prints what was removed, and the access report. Throws `failure` if the report says that the removal is not enforced yet. */
 export function printRemoval(call: AgentCall<{ format: string }>, removal: Removal, failure: string): void {
-  const { Removed, Access } = removal
+  const { Removed, Warnings, Access } = removal
   const lines = [...Removed.map(each => `- ${each}`), ...(Access ? [] : ['Dry run: nothing was changed.'])]
   call.context.stdout.write(`${call.flags.format === 'json' ? JSON.stringify(removal) : lines.join('\n')}\n`)
+  printWarnings(call, Warnings)
   if (Access) printAccess(call, [Access])
   if (Access?.IsEnforced === false) throw new UserError(failure)
 }

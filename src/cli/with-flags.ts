@@ -1,4 +1,5 @@
 /** Adds connection flags such as --http-addr to the `isthmus` commands in a message, so that the user can paste and run them. */
+import type { AgentClient } from '../api-client/client.ts'
 import { type AdviceText, commandLine } from '../lib/text/advice.ts'
 import { UserError } from '../lib/user-error.ts'
 
@@ -11,12 +12,20 @@ const earlierCommands = [
 ]
 export const earlierCommand = new RegExp(String.raw`\bisthmus (?:${earlierCommands.join('|')})\b`, 'g')
 
-/**
- * Appends `flags` to each command of the advice. An earlier release sends no commands, so a plain string is searched for them, up to its
- * first JSON object, which is a config entry.
- */
-export function withFlags(advice: AdviceText, flags: string): string {
-  if (typeof advice === 'string') return advice.replace(/^.*?(?=\{"|$)/s, head => head.replace(earlierCommand, found => `${found}${flags}`))
+/** The agent whose advice is printed. */
+export interface Adviser {
+  client: Pick<AgentClient, 'omitsCommands'>
+  sameAgent: string
+}
+
+/** An earlier release lists no commands, so its text is searched for them, up to the first JSON object, which is a config entry. */
+function earlierWithFlags(text: string, flags: string): string {
+  return text.replace(/^.*?(?=\{"|$)/s, head => head.replace(earlierCommand, found => `${found}${flags}`))
+}
+
+/** Appends the flags to each command of the advice. */
+export function withFlags(advice: AdviceText, { client, sameAgent: flags }: Adviser): string {
+  if (typeof advice === 'string') return client.omitsCommands ? earlierWithFlags(advice, flags) : advice
   // One command can be the beginning of another, so the longest is tried first.
   const commands = advice.commands.map(words => ({ words, line: commandLine(words) })).sort((a, b) => b.line.length - a.line.length)
   let [result, rest] = ['', advice.text]
@@ -29,10 +38,11 @@ export function withFlags(advice: AdviceText, flags: string): string {
   return result
 }
 
-/** Adds `flags` to the message of a `UserError`, which may quote the messages of its causes. Returns the error. */
-export function errorWithFlags(error: unknown, flags: string): unknown {
+/** Adds the flags to the message of a `UserError`, which may quote the messages of its causes. Returns the error. */
+export function errorWithFlags(error: unknown, adviser: Adviser): unknown {
   const commands: string[][] = []
   for (let each = error; each instanceof UserError; each = each.cause) commands.push(...(each.commands ?? []))
-  if (error instanceof UserError) error.message = withFlags(commands.length > 0 ? { text: error.message, commands } : error.message, flags)
+  if (error instanceof UserError)
+    error.message = withFlags(commands.length > 0 ? { text: error.message, commands } : error.message, adviser)
   return error
 }

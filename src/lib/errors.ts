@@ -79,7 +79,7 @@ export class MeshError extends Error {
     if (options?.detail) this.detail = options.detail
     if (options?.command) this.command = options.command
     const commands = options?.commands ?? commandsIn(message)
-    if (commands) this.commands = commands
+    if (commands?.length) this.commands = commands
   }
 }
 

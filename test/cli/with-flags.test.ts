@@ -1,4 +1,4 @@
-// The CLI adds its connection flags to the commands that advice lists, and searches only a text without that list.
+// The CLI adds its connection flags to the commands that advice lists, and searches only the text of an earlier release.
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import t from 'tap'
@@ -7,6 +7,7 @@ import { advised, commandsIn, isthmus, plainText } from '../../src/lib/text/advi
 import { shellWord, shellWords } from '../../src/lib/text/shell-word.ts'
 
 const flags = ' --http-addr agent:1'
+const agent = { sameAgent: flags, client: { omitsCommands: false } }
 
 await t.test('a command has its words, and quotes them in the text', async t => {
   const advice = advised`To end it: ${isthmus`unshare ${'my app'} --with ${'*'}@east ${['--dry-run']} ${[]}`}.`
@@ -22,17 +23,22 @@ await t.test('stored flags are split into the words that they were made of', asy
 await t.test('flags follow each listed command, and no other', async t => {
   const advice = advised`See "${isthmus`share api`}", or run ${isthmus`share api --for 1h`}. There: isthmus share api.v2`
   t.equal(
-    withFlags(advice, flags),
+    withFlags(advice, agent),
     `See "isthmus share api${flags}", or run isthmus share api --for 1h${flags}. There: isthmus share api.v2`,
   )
 })
 
 await t.test('a command keeps its own partition', async t => {
-  t.equal(withFlags(isthmus`gateway --partition shop`, `${flags} --partition bank`), `isthmus gateway --partition shop${flags}`)
+  t.equal(
+    withFlags(isthmus`gateway --partition shop`, { ...agent, sameAgent: `${flags} --partition bank` }),
+    `isthmus gateway --partition shop${flags}`,
+  )
 })
 
-await t.test('the text of an earlier release is searched', async t => {
-  t.equal(withFlags('To end it: isthmus unshare api', flags), `To end it: isthmus unshare${flags} api`)
+await t.test('only the text of an earlier release is searched', async t => {
+  const text = 'To end it: isthmus unshare api'
+  t.equal(withFlags(text, { ...agent, client: { omitsCommands: true } }), `To end it: isthmus unshare${flags} api`, 'an earlier release')
+  t.equal(withFlags(text, agent), text, 'this release')
 })
 
 /** The commands in these files are in logs, or in texts that the CLI prints without flags. */

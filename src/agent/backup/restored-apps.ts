@@ -2,7 +2,7 @@
  * Keeps the apps of `share --app` consistent with their terms across a restore. Agents keep their registrations, so the terms of the backup
  * would otherwise apply to an app that has moved since, and that was never shared on them.
  */
-import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
+import { type AdviceText, isthmusThere } from '../../lib/text/advice.ts'
 import { listed } from '../../lib/text/listed.ts'
 import { sourceAddressOf } from '../../mesh/catalog/source-address.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
@@ -68,7 +68,7 @@ function closedPortsNote(node: string, present: NodeService | undefined, saved: 
   const open = new Set(present?.proxy.upstreams?.map(portTarget))
   const closed = saved?.proxy.upstreams?.map(portTarget).filter(target => !open.has(target)) ?? []
   if (closed.length === 0) return undefined
-  return advised`These ports on ${node} were closed after the backup, and stay closed: ${listed(closed)}. To open one, run there: ${isthmus`import SERVICE@PEER --listen PORT`}`
+  return `These ports on ${node} were closed after the backup, and stay closed: ${listed(closed)}. To open one, run there: ${isthmusThere`import SERVICE@PEER --listen PORT`}`
 }
 
 function sidecarIn(records: Records, key: string): NodeService | undefined {

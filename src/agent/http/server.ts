@@ -7,6 +7,7 @@ import type { IncomingMessage, ServerResponse } from 'node:http'
 import { BlockList } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { TLSSocket } from 'node:tls'
+import { noCommandsHeader } from '../../lib/text/commands-header.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { parseNetwork } from '../../lib/net/network.ts'
@@ -248,6 +249,7 @@ class ApiServer {
   #commonHeaders(origin: Origin): Record<string, string> {
     return {
       ...this.#common,
+      ...noCommandsHeader,
       ...(this.#dispatcher.translatesWan(origin) && { 'X-Consul-Translate-Addresses': 'true' }),
       'X-Consul-Default-Acl-Policy': this.#agent.acl.defaultPolicy,
     }

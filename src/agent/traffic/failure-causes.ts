@@ -1,5 +1,5 @@
 /** Says in plain words why an upstream cannot be called, where the catalog knows more than the proxy. */
-import { advised, isthmus } from '../../lib/text/advice.ts'
+import { advised, isthmus, isthmusThere } from '../../lib/text/advice.ts'
 import type { Explained, FailureReason } from '../../mesh/records/failure-reasons.ts'
 import type { Target } from '../../wire/traffic-report.ts'
 import { servingInstances } from '../catalog/liveness-check.ts'
@@ -27,7 +27,7 @@ export function explainUnreached(reason: string, target: Target, tables: Tables,
   const lacksOwn = reason === 'no-gateway' && tables.gateways().value.length === 0
   if (throughGateways && (!hasGateway || lacksOwn)) {
     const lacking = hasGateway ? tables.partitionName : partition
-    const advice = advised`Its operator starts one with: ${isthmus`gateway --partition ${lacking} --address HOST:PORT`}`
+    const advice = `Its operator starts one with: ${isthmusThere`gateway --partition ${lacking} --address HOST:PORT`}`
     return { cause: `partition ${lacking} has no healthy mesh gateway`, advice }
   }
   const { healthy, lost } = servingInstances(foreign.connectInstances(service).value)

@@ -10,7 +10,6 @@ import { UserError } from '../../lib/user-error.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { type ApplyRequest, type ApplyResult, type Listing, applyPath, skippedWarning } from '../../wire/apply.ts'
 import { type Status, statusPath } from '../../wire/status.ts'
-import { printWarnings } from '../access-report.ts'
 import { agentCommand, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { hostOperation } from '../host-operation.ts'
@@ -62,8 +61,8 @@ export function isSameTarget(one: string, other: string): boolean {
 /** Reads the files, and warns of those that are skipped. */
 export async function readAndWarn(path: string, context: CliContext): Promise<Listing> {
   const listing = await readListing(path)
-  const warnings = listing.skipped.map(skippedWarning).map(each => `${each.text} ${each.advice}`)
-  printWarnings({ context, sameAgent: '' }, warnings)
+  for (const { text, advice } of listing.skipped.map(skippedWarning))
+    context.stderr.write(`Warning: ${visibleLines(`${text} ${advice}`)}\n`)
   return listing
 }
 

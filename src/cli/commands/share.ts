@@ -85,7 +85,7 @@ export function registerShare(program: Command, context: CliContext): void {
       const { message = '', command } = responseOf(error) ?? {}
       // Without --app, the advised command would renew the share at the app's former address.
       if (app && command) throw new UserError(withRepetition(message, command))
-      throw app ? error : errorWithFlags(error, call.sameAgent)
+      throw app ? error : errorWithFlags(error, call)
     })
     const known = new KnownNames(call.client)
     printNotes(context, [
@@ -185,7 +185,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
   else if (method === 'PUT') say(context, 'Already shared on these terms. To see them: isthmus share. To discard them, add --replace.')
   if (format !== 'json') for (const url of result.URLs ?? []) say(context, `URL: ${url}`)
-  for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(withCommands(warning, Commands), call.sameAgent)}\n`)
+  for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(withCommands(warning, Commands), call)}\n`)
   if (result.Access) printAccess(call, [result.Access])
   if (format !== 'json')
     for (const { Name, Node } of result.UnsharedApps ?? [])
@@ -252,7 +252,9 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
     ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
   ])
   for (const line of new Set(details)) say(context, line)
-  const notes = rows.flatMap(({ Notes = [], Commands }) => Notes.map(note => withFlags(withCommands(note, Commands), sameAgent)))
+  const notes = rows.flatMap(({ Notes = [], Commands }) =>
+    Notes.map(note => withFlags(withCommands(note, Commands), { client, sameAgent })),
+  )
   for (const note of new Set(notes)) context.stderr.write(`Warning: ${note}\n`)
   const early = rows.filter(row => row.ExpiredEarly)
   printNotes(

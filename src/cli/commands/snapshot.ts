@@ -76,7 +76,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     const { Lines, Commands }: RestoreReport = answer.headers['content-type']?.includes('json')
       ? (call.client.parse(answer.body) as RestoreReport)
       : { Lines: answer.body.toString().match(/.+/g) ?? [] }
-    for (const line of Lines) say(context, withFlags(withCommands(line, Commands), call.sameAgent))
+    for (const line of Lines) say(context, withFlags(withCommands(line, Commands), call))
   }).argument('[file]')
   withFormat(snapshot.command('inspect').description('Show what a snapshot contains').argument('[file]')).action(
     async (file: string | undefined, flags: { format: string }) => inspect(fileOf(file === undefined ? [] : [file]), flags.format, context),

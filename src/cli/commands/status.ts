@@ -65,7 +65,7 @@ async function print({
   all.Problems.push(...(await hostProblems(client, context)))
   const status = name === undefined ? all : statusOfPartner(all, name)
   const problems = [...status.Problems, ...status.Partners.flatMap(each => each.Problems)]
-  for (const each of problems) each.Advice = withFlags(adviceOf(each), sameAgent)
+  for (const each of problems) each.Advice = withFlags(adviceOf(each), { client, sameAgent })
   const head = `${status.Name}: ${countText(status.Partners.length, 'partner')}, ${problemCounts(problems)}`
   if (flags.problems) status.Partners = status.Partners.filter(each => each.Problems.length > 0)
   const details = () => {

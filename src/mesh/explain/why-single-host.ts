@@ -1,7 +1,7 @@
 /**
  * The advice of `why` for the caller `host`, whose operator uses `up`, `share` and `import` instead of registrations and config entries.
  */
-import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
+import { type AdviceText, advised, isthmus, isthmusThere } from '../../lib/text/advice.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ServiceName, WhyStep } from './why-report.ts'
 
@@ -35,7 +35,7 @@ export function singleHostAdvice(
       if (step === 'tls') return undefined
       return source.peer
         ? advised`share it: ${isthmus`share ${service} --with ${peer}`}`
-        : advised`ask the operator of ${peer} to share it: ${isthmus`share ${service} --with YOUR_NAME`}`
+        : `ask the operator of ${peer} to share it: ${isthmusThere`share ${service} --with YOUR_NAME`}`
     case 'denied':
     case 'denied-permission':
     case 'denied-by-default':

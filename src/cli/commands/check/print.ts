@@ -5,7 +5,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { checkFormat, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import type { Result } from './result.ts'
-import { withFlags } from '../../with-flags.ts'
+import { withFlags, type Adviser } from '../../with-flags.ts'
 
 export interface ResultFlags {
   format: string
@@ -18,12 +18,12 @@ export async function printResults(
   subjects: AsyncIterable<Subject> | Iterable<Subject>,
   flags: ResultFlags,
   context: CliContext,
-  sameAgent = '',
+  adviser?: Adviser,
 ): Promise<void> {
   const isJson = checkFormat(flags.format) === 'json'
   const all: (Result & { Subject: string })[] = []
   for await (const [Subject, results] of subjects) {
-    for (const each of results) each.Next &&= withFlags(each.Next, sameAgent)
+    for (const each of results) each.Next &&= adviser ? withFlags(each.Next, adviser) : plainText(each.Next)
     all.push(...results.map(each => ({ Subject, ...each })))
     if (!isJson && results.length > 0) say(context, [Subject, ...results.flatMap(linesOf)].map(visible).join('\n'))
   }

@@ -28,7 +28,7 @@ export function registerGuest(program: Command, context: CliContext): void {
   const command = <F extends object>(name: string, description: string, action: (call: AgentCall<F>) => Promise<void>) =>
     agentCommand<F>(guest, name, description, context, call =>
       action(call).catch((error: unknown) => {
-        throw errorWithFlags(error, call.sameAgent)
+        throw errorWithFlags(error, call)
       }),
     )
   const withCredentials = (each: Command) =>

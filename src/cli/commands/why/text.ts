@@ -3,17 +3,13 @@ import { withCommands } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
 import type { WhyEndpoint, WhyReport, WhyRule, WhyStep } from '../../../mesh/explain/why-report.ts'
-import { withFlags } from '../../with-flags.ts'
+import { withFlags, type Adviser } from '../../with-flags.ts'
 import type { ProbeReport } from './probe.ts'
 
 const marks = { ok: 'ok', warning: '! ', failed: 'NO', unknown: '? ' } as const
 const maxListed = 20
 
-/**
- * `sameAgent` holds flags such as --http-addr, which are appended to the suggested commands. Commands meant for a peer's operator do not
- * get them.
- */
-export function reportText(report: WhyReport, sameAgent = ''): string {
+export function reportText(report: WhyReport, adviser: Adviser): string {
   const { source, destination, origin, request, verdict, text, next } = report
   const lines = [
     origin ? `${request.method} ${origin}${request.path} at ${source}` : `${source} -> ${destination} ${request.method} ${request.path}`,
@@ -22,7 +18,7 @@ export function reportText(report: WhyReport, sameAgent = ''): string {
     '',
     `${verdict}: ${text}`,
   ]
-  if (next) lines.push(`next: ${withFlags(withCommands(next, report.commands), sameAgent)}`)
+  if (next) lines.push(`next: ${withFlags(withCommands(next, report.commands), adviser)}`)
   return lines.join('\n')
 }
 

@@ -47,7 +47,7 @@ export function registerWhy(program: Command, context: CliContext): void {
       : []
     const live = probed && doubtForeignAnswer(probed, recent!)
     const json = live === undefined ? answer : { ...answer, Live: { ...live, recent } }
-    say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call.sameAgent))
+    say(context, format === 'json' ? JSON.stringify(json, undefined, 2) : reportText(decoded.value, call))
     for (const [name, partition, service] of call.args.slice(0, 2).map(each => /^([\w-]+)\/([\w-]+)$/.exec(each) ?? []))
       if (name) context.stderr.write(`Note: a service of the partition ${partition} is written ${partition}/default/${service}\n`)
     const host = url ? undefined : /^[\w-]+(?:\.[\w-]+)+$/.exec(decoded.value.destination)?.[0]

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { type HostPort, hostPort } from '../../../../lib/net/address.ts'
-import { addWarnings, advised, isthmus } from '../../../../lib/text/advice.ts'
+import { addWarnings, advised, isthmus, isthmusThere } from '../../../../lib/text/advice.ts'
 import { hasMoved } from '../../../../mesh/access/share-app.ts'
 import { parseAppUrl } from '../../../../mesh/catalog/app-url.ts'
 import { App, withChange, appPortOf, appTlsOf } from '../../../../mesh/catalog/managed-service.ts'
@@ -59,7 +59,7 @@ const shareStep = clusterStep(
     for (const other of otherHosts(node, service, tables))
       addWarnings(
         result,
-        advised`${service} also runs on ${other}, which gets a part of the calls on the same terms; if the app has moved, run there: ${isthmus`remove-app ${service}`}`,
+        `${service} also runs on ${other}, which gets a part of the calls on the same terms; if the app has moved, run there: ${isthmusThere`remove-app ${service}`}`,
       )
     if (before && (hasMoved({ service, app, before }) || formerProtocol !== defaults.protocol)) {
       const now = `${appTlsOf(proxy) ? 'https' : defaults.protocol} at ${hostPort(app.address, appPortOf(proxy)!)}`

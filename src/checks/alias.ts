@@ -1,5 +1,5 @@
 /** An alias check: as healthy as the checks of another service, including those of its node. */
-import type { CheckStatus, HealthCheck } from '../mesh/catalog/check.ts'
+import type { HealthCheck } from '../mesh/catalog/check.ts'
 import type { CheckRunner, Outcome, Report } from './poll.ts'
 
 /** The service that an alias follows: its checks, whether it exists, and notification of changes. */
@@ -31,8 +31,8 @@ export class Alias implements CheckRunner {
   }
 
   #evaluate(): void {
-    const { status, output } = aliasOutcome(this.#target)
-    this.#report(status, output)
+    const { status, output, cause } = aliasOutcome(this.#target)
+    this.#report(status, output, cause)
   }
 }
 
@@ -40,24 +40,25 @@ export class Alias implements CheckRunner {
  * True if a check's output gives no reason for a failure. That is the case for a check that has not run yet, and for an alias of such a
  * check.
  */
-export function lacksReason(output: string): boolean {
-  return output === '' || output.endsWith(' failing: ')
+export function lacksReason({ output, cause }: Pick<HealthCheck, 'output' | 'cause'>): boolean {
+  return output === '' || cause?.kind === 'unexplained'
 }
 
 export function aliasOutcome(target: AliasTarget): Outcome {
-  let status: CheckStatus = 'passing'
-  let output = 'No checks found.'
-  for (const check of target.checks()) {
-    if (check.status === 'passing') {
-      if (status === 'passing') output = 'All checks passing.'
-      continue
-    }
-    if (status === 'warning' && check.status === 'warning') continue
-    status = check.status === 'warning' ? 'warning' : 'critical'
+  const checks = [...target.checks()]
+  const failing = checks.filter(each => each.status !== 'passing')
+  const worst = failing.find(each => each.status !== 'warning') ?? failing[0]
+  if (worst) {
     // Leave out the output of another alias check. If two aliases follow each other, their outputs would grow without end.
-    output = `Aliased check ${JSON.stringify(check.name)} failing: ${check.type === 'alias' ? '' : check.output}`
-    if (status === 'critical') return { status, output }
+    const reason = worst.type === 'alias' ? '' : worst.output
+    return {
+      status: worst.status === 'warning' ? 'warning' : 'critical',
+      output: `Aliased check ${JSON.stringify(worst.name)} failing: ${reason}`,
+      ...(reason === '' && { cause: { kind: 'unexplained' } }),
+    }
   }
-  if (output === 'No checks found.' && !target.exists()) return { status: 'critical', output: `${target.name} could not be found` }
-  return { status, output }
+  if (checks.length > 0) return { status: 'passing', output: 'All checks passing.' }
+  return target.exists()
+    ? { status: 'passing', output: 'No checks found.' }
+    : { status: 'critical', output: `${target.name} could not be found` }
 }

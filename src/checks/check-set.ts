@@ -8,7 +8,14 @@ import type { Clock, Timer } from '../lib/clock.ts'
 import { formatDuration } from '../lib/duration.ts'
 import { MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
-import { deregisterAfterMs, type CheckDefinition, type CheckStatus, type HealthCheck } from '../mesh/catalog/check.ts'
+import {
+  deregisterAfterMs,
+  type CheckDefinition,
+  type CheckStatus,
+  type HealthCheck,
+  type CheckCause,
+  withState,
+} from '../mesh/catalog/check.ts'
 import { isAliasCheck, isScriptCheck } from '../mesh/catalog/registration.ts'
 import { Alias, lacksReason, type AliasTarget } from './alias.ts'
 import { OnDemandProbe } from './on-demand.ts'
@@ -109,7 +116,10 @@ export abstract class CheckSet<Entry extends CheckEntry> {
   }
 
   /** Runs a new polled check once. Returns undefined for other kinds of checks, and if there is no result within a second. */
-  async firstResult(definition: CheckDefinition, mayRunProgram: boolean): Promise<{ status: CheckStatus; output: string } | undefined> {
+  async firstResult(
+    definition: CheckDefinition,
+    mayRunProgram: boolean,
+  ): Promise<Pick<Outcome, 'status' | 'output' | 'cause'> | undefined> {
     const probe = probeOf(definition)
     if (!probe || (isScriptCheck(definition) && !mayRunProgram)) return undefined
     const stop = new AbortController()
@@ -117,9 +127,9 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     const late = new Promise<undefined>(resolve => (timer = this.#options.clock.after(firstResultMs, () => resolve(undefined))))
     const outputMaxSize = this.#maxBytes(definition)
     const run = async () => {
-      const { status, output, shortage } = await probe({ ...definition, outputMaxSize }, stop.signal, new Loopback())
+      const { status, output, cause, shortage } = await probe({ ...definition, outputMaxSize }, stop.signal, new Loopback())
       if (shortage !== undefined) return undefined
-      return { status, output: this.#output.discard ? '' : output }
+      return this.#output.discard ? { status, output: '' } : { status, output, ...(cause && { cause }) }
     }
     try {
       return await Promise.race([run().catch(() => undefined), late])
@@ -188,10 +198,10 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     entry.deferred = undefined
   }
 
-  protected update(entry: Entry, status: CheckStatus, output: string): void {
+  protected update(entry: Entry, status: CheckStatus, output: string, cause?: CheckCause): void {
     if (entry.removed) return
     const before = entry.check
-    if (!this.setOutcome(entry, status, output)) return
+    if (!this.setOutcome(entry, status, output, cause)) return
     if (before.status !== status) {
       this.#options.logger.info({ check: before.checkId, service: before.serviceId, status }, 'check changed its status')
       this.publish(entry)
@@ -200,7 +210,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     // `status` shows why an `https://` app fails, and that changes when the app restarts with another certificate.
     if (status !== 'passing' && this.#options.onDemand?.(entry.check)?.connect) return this.publish(entry)
     // A check starts as critical, so its first failure changes only the output, not the status. Publish that output at once.
-    const isFirstReason = status !== 'passing' && !entry.wasExplained && lacksReason(before.output) && !lacksReason(output)
+    const isFirstReason = status !== 'passing' && !entry.wasExplained && lacksReason(before) && !lacksReason({ output, cause })
     if (!isFirstReason) return this.defer(entry)
     entry.wasExplained = true
     this.publish(entry)
@@ -210,10 +220,11 @@ export abstract class CheckSet<Entry extends CheckEntry> {
     entry.deferred ??= this.#options.clock.after(this.#options.updateIntervalMs, () => this.publish(entry))
   }
 
-  protected setOutcome(entry: Entry, status: string, given: string): boolean {
+  protected setOutcome(entry: Entry, status: string, given: string, cause?: CheckCause): boolean {
     const output = this.#output.discard ? '' : given
-    if (entry.check.status === status && entry.check.output === output) return false
-    entry.check = { ...entry.check, status, output }
+    const next = withState(entry.check, { status, output, cause: output === '' ? undefined : cause })
+    if (entry.check.status === status && entry.check.output === output && entry.check.cause?.kind === next.cause?.kind) return false
+    entry.check = next
     if (status === 'critical') entry.criticalSince ??= this.#options.clock.monotonicMs()
     else entry.criticalSince = undefined
     this.notifyAliases(entry.check.serviceId)
@@ -228,7 +239,7 @@ export abstract class CheckSet<Entry extends CheckEntry> {
 
   #runner(definition: CheckDefinition, entry: Entry): CheckRunner {
     const { clock } = this.#options
-    const report: Report = (status, output) => this.update(entry, status, output)
+    const report: Report = (status, output, cause) => this.update(entry, status, output, cause)
     const onShortage = (code: string) => this.#keepStatus(entry, code)
     const counted = withThresholds(definition, report)
     const probe = probeOf(definition)

@@ -3,10 +3,11 @@
  * log each one. The check connects only after a failed call, or when a local app's listening socket has disappeared, and then until one
  * connection succeeds.
  */
+import { tlsCause } from '../mesh/catalog/check-cause.ts'
 import { dialFromSource } from '../lib/dial/app.ts'
 import { coversAddress, recentListeners } from '../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../lib/dial/loopback.ts'
-import { lateFault } from '../lib/dial/tls-fault.ts'
+import { lateFault, type TlsFault } from '../lib/dial/tls-fault.ts'
 import { isOwnAddress } from '../lib/net/own-addresses.ts'
 import { appTlsOf, registeredUrl } from '../mesh/catalog/managed-service.ts'
 import type { ProxyConfig } from '../mesh/catalog/service.ts'
@@ -52,10 +53,12 @@ export async function probeTlsApp(proxy: ProxyConfig): Promise<Outcome> {
   const app = { address: proxy.localServiceAddress ?? ipv4Loopback, port: 0, sourceAddress: sourceAddressOf(proxy), tls: appTlsOf(proxy) }
   const dialed = await dialFromSource(app, connectMs)
   const subject = `TLS connect ${registeredUrl(proxy)?.url}`
-  if (!dialed.ok) return failure(`${subject}: ${dialed.tlsFault ?? dialed.cause ?? dialed.reason}`, { code: dialed.cause })
+  const refused = (fault: TlsFault): Outcome => ({ status: 'critical', output: `${subject}: ${fault.text}`, cause: tlsCause(fault) })
+  if (!dialed.ok)
+    return dialed.tlsFault ? refused(dialed.tlsFault) : failure(`${subject}: ${dialed.cause ?? dialed.reason}`, { code: dialed.cause })
   const timer = setTimeout(() => dialed.stream.destroy(), alertMs)
   const fault = await lateFault(dialed.stream.end().resume())
   clearTimeout(timer)
   dialed.stream.destroy()
-  return fault ? { status: 'critical', output: `${subject}: ${fault}` } : { status: 'passing', output: `${subject}: Success` }
+  return fault ? refused(fault) : { status: 'passing', output: `${subject}: Success` }
 }

@@ -1,4 +1,5 @@
 /** Runs a check periodically. The first run is soon, at a random time; a run never overlaps the previous one. */
+import type { KnownCause } from '../mesh/catalog/check-cause.ts'
 import type { Clock, Timer } from '../lib/clock.ts'
 import { timerDelay } from '../lib/duration.ts'
 import { messageOf } from '../lib/errors.ts'
@@ -8,6 +9,9 @@ import type { CheckDefinition, CheckStatus } from '../mesh/catalog/check.ts'
 export interface Outcome {
   status: CheckStatus
   output: string
+  cause?: KnownCause | undefined
+  /** Set if the target has refused the connection. */
+  isRefused?: boolean
   /** The error code if the probe failed for lack of a local resource. The status then says nothing about the target. */
   shortage?: string
 }
@@ -15,10 +19,16 @@ export interface Outcome {
 /** The outcome of a probe that failed with this error. */
 export function failure(output: string, error: unknown): Outcome {
   const shortage = shortageOf(error)
-  return { status: 'critical', output, ...(shortage && { shortage }) }
+  return { status: 'critical', output, ...(shortage && { shortage }), ...(isRefusal(error) && { isRefused: true }) }
 }
 
-export type Report = (status: CheckStatus, output: string) => void
+export function isRefusal(error: unknown): boolean {
+  if (!(error instanceof Error)) return false
+  const causes: unknown[] = [error.cause, ...(error instanceof AggregateError ? (error.errors as unknown[]) : [])]
+  return (error as NodeJS.ErrnoException).code === 'ECONNREFUSED' || causes.some(isRefusal)
+}
+
+export type Report = (status: CheckStatus, output: string, cause?: KnownCause) => void
 
 /** Reports the status of one check until stopped. */
 export interface CheckRunner {
@@ -113,10 +123,10 @@ export class Poll implements CheckRunner {
     const began = this.#clock.monotonicMs()
     this.#running = true
     this.#scheduled = false
-    const { status, output, shortage } = await this.#attempt()
+    const { status, output, cause, shortage } = await this.#attempt()
     this.#running = false
     if (this.#stop.signal.aborted) return
-    if (shortage === undefined) this.#report(status, output)
+    if (shortage === undefined) this.#report(status, output, cause)
     else this.#onShortage?.(shortage)
     if (status !== 'critical') this.#eagerUntilMs = 0
     const intervalMs = began < this.#eagerUntilMs ? Math.min(eager.intervalMs, this.#intervalMs) : this.#intervalMs
@@ -145,16 +155,16 @@ export function withThresholds(definition: CheckDefinition, report: Report): Rep
   const failuresBeforeWarning = definition.failuresBeforeWarning || failuresBeforeCritical
   let successes = successBeforePassing
   let failures = failuresBeforeCritical
-  return (status, output) => {
+  return (status, output, cause) => {
     if (status !== 'critical') {
       successes += 1
       failures = 0
-      if (successes >= successBeforePassing) report(status, output)
+      if (successes >= successBeforePassing) report(status, output, cause)
       return
     }
     failures += 1
     successes = 0
-    if (failures >= failuresBeforeCritical) report('critical', output)
-    else if (failures >= failuresBeforeWarning) report('warning', output)
+    if (failures >= failuresBeforeCritical) report('critical', output, cause)
+    else if (failures >= failuresBeforeWarning) report('warning', output, cause)
   }
 }

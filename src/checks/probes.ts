@@ -1,5 +1,6 @@
 /** Selects the probe of a check by the members of its definition. */
-import { noteOnRefusal } from '../lib/dial/listeners.ts'
+import { otherListenerNote } from '../lib/dial/other-listener.ts'
+import { otherListenerOf } from '../lib/dial/listeners.ts'
 import type { Loopback } from '../lib/dial/loopback.ts'
 import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { isAliasCheck } from '../mesh/catalog/registration.ts'
@@ -25,11 +26,12 @@ interface Kind {
 function notingListener(probe: Kind['probe']): Kind['probe'] {
   return async (definition, stop, loopback) => {
     const outcome = await probe(definition, stop, loopback)
-    if (outcome.status !== 'critical' || definition.confinedTo !== undefined || !/refused/i.test(outcome.output)) return outcome
+    if (!outcome.isRefused || definition.confinedTo !== undefined) return outcome
     const { tcp, grpc, h2ping, http = '' } = definition
     const at = parseAddress((tcp || grpc || h2ping || http).replace(/^\w+:\/\//, '').split('/')[0]!)
-    const note = at && (await noteOnRefusal(at.host, at.port))
-    return note ? { ...outcome, output: `${outcome.output}; ${note}` } : outcome
+    const other = at && (await otherListenerOf(at.host, at.port))
+    if (!other) return outcome
+    return { ...outcome, output: `${outcome.output}; ${otherListenerNote(other)}`, cause: { kind: 'other-listener', detail: other } }
   }
 }
 

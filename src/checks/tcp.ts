@@ -11,14 +11,10 @@ export async function checkTcp(definition: CheckDefinition, stop: AbortSignal, l
   const { host, port = 0 } = parseAddress(tcp) ?? {}
   if (!loopback || name !== appCheckName || host !== ipv4Loopback) return (await attempt(definition, tcp, stop)).outcome
   const connect = (address: string) => attempt(definition, hostPort(address, port), stop)
-  return (await loopback.connect(port, connect, each => each.isRefused)).outcome
+  return (await loopback.connect(port, connect, each => each.outcome.isRefused === true)).outcome
 }
 
-async function attempt(
-  definition: CheckDefinition,
-  address: string,
-  stop: AbortSignal,
-): Promise<{ ok: boolean; isRefused: boolean; outcome: Outcome }> {
+async function attempt(definition: CheckDefinition, address: string, stop: AbortSignal): Promise<{ ok: boolean; outcome: Outcome }> {
   const { tcpUseTls } = definition
   try {
     const socket = await withDeadline(definition, stop, over =>
@@ -27,11 +23,9 @@ async function attempt(
     socket.destroy()
     return {
       ok: true,
-      isRefused: false,
       outcome: { status: 'passing', output: `TCP${tcpUseTls ? '+TLS' : ''} connect ${address}: Success` },
     }
   } catch (error) {
-    const isRefused = (error as { cause?: NodeJS.ErrnoException }).cause?.code === 'ECONNREFUSED'
-    return { ok: false, isRefused, outcome: failure(messageOf(error), error) }
+    return { ok: false, outcome: failure(messageOf(error), error) }
   }
 }

@@ -58,7 +58,7 @@ export class NodeChecks extends CheckSet<NodeCheck> {
     await Promise.all(
       [...this.entries].map(async ([id, entry]) => {
         const outcome = reports[id] ?? (await this.firstResult(entry.definition, true))
-        if (outcome) this.setOutcome(entry, outcome.status, outcome.output)
+        if (outcome) this.setOutcome(entry, outcome.status, outcome.output, outcome.cause)
         entry.expiresAtMs = reports[id]?.untilMs
         entry.published = entry.check
       }),

@@ -9,7 +9,7 @@ import type { Logger } from '../lib/log.ts'
 import { encode } from '../lib/shape.ts'
 import { InternalClient } from '../api-client/internal-client.ts'
 import { clockHeader, internalApi, proxyReportMs } from '../wire/internal-api.ts'
-import { ProxyNodeReport } from '../wire/proxy-node-report.ts'
+import { ProxyNodeReport, checkCausesHeader, encodeCauses } from '../wire/proxy-node-report.ts'
 import { registersHostSource } from '../mesh/catalog/source-address.ts'
 import { demandHostSource } from './host-source-support.ts'
 
@@ -50,6 +50,7 @@ export class NodeReports {
       if (report.services.some(registersHostSource)) await demandHostSource(path => this.#client.get(path, request.signal))
       await this.#client.put(internalApi.proxyNode(name), encode(ProxyNodeReport, report), request.signal, {
         [clockHeader]: String(Date.now()),
+        [checkCausesHeader]: encodeCauses(report),
       })
     } catch (error) {
       if (!request.signal.aborted) throw error

@@ -3,7 +3,7 @@
  * checks.
  */
 import * as z from 'zod'
-import { HealthCheck } from '../mesh/catalog/check.ts'
+import { CheckCause, HealthCheck } from '../mesh/catalog/check.ts'
 import { Locality } from '../mesh/catalog/node.ts'
 import { NodeService } from '../mesh/catalog/service.ts'
 
@@ -19,3 +19,23 @@ export const ProxyNodeReport = z.object({
   checks: z.array(HealthCheck).max(256).default([]),
 })
 export type ProxyNodeReport = z.infer<typeof ProxyNodeReport>
+
+/** The request header with the causes of failing checks. They are not in the body, because earlier servers refuse unknown fields there. */
+export const checkCausesHeader = 'x-isthmus-check-causes'
+const maxCausesLength = 4000
+
+/** Returns the header's value: percent-encoded JSON, by the position of each check in the report. Too long a list is left out. */
+export function encodeCauses({ checks }: ProxyNodeReport): string {
+  const text = encodeURIComponent(JSON.stringify(Object.fromEntries(checks.map(({ cause }, at) => [at, cause]))))
+  return text.length <= maxCausesLength ? text : ''
+}
+
+/** Adds the causes to the checks of a report. An absent or malformed header adds none. */
+export function withCauses(checks: HealthCheck[], header = ''): HealthCheck[] {
+  try {
+    const causes = z.record(z.string(), CheckCause).parse(JSON.parse(decodeURIComponent(header)))
+    return checks.map((check, at) => ({ ...check, cause: causes[at] }))
+  } catch {
+    return checks
+  }
+}

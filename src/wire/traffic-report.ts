@@ -66,6 +66,8 @@ export const FailureCause = z.object({
   reason: name,
   /** The detail of the last call that failed for this reason. */
   detail: name,
+  /** The mark of that call (mesh/records/failure-marks.ts). */
+  mark: z.object({ kind: name, at: name.optional() }).optional(),
   /** The target of the last call that failed for this reason; set only if it is in a peer or another partition. */
   target: Target.optional(),
   /** Calls that failed at the proxy, for any reason. */

@@ -25,13 +25,14 @@ export type LostNode = z.infer<typeof LostNode>
 const maxSpared = 100
 const accessorNote = 'Registered with the token '
 
-/** Returns the notes of a node's liveness check, which record the accessor of its token. Peers do not receive them. */
+/** Returns the notes of a node's liveness check, which show the accessor of its token. Peers do not receive them. */
 export function notesOfAccessor(accessorId: string): string {
   return accessorId && `${accessorNote}${accessorId}`
 }
 
-/** Returns the accessor in the notes of a liveness check, or an empty string if it is unknown. */
+/** Returns the accessor of a liveness check, or an empty string if it is unknown. An earlier release stores it only in the notes. */
 export function accessorOfNode(liveness: HealthCheck | undefined): string {
+  if (liveness?.accessorId) return liveness.accessorId
   return liveness?.notes.startsWith(accessorNote) ? liveness.notes.slice(accessorNote.length) : ''
 }
 

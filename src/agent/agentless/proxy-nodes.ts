@@ -4,6 +4,7 @@
  * been silent for too long. The node's health check then turns critical, and later the node is removed. With several servers, the server at
  * which the node was registered decides whether it is lost, and the others forward what they hear from the proxy.
  */
+import { causeOf, type KnownCause } from '../../mesh/catalog/check-cause.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
@@ -11,7 +12,7 @@ import type { Logger } from '../../lib/log.ts'
 import { isPause, isStall, reconnectGraceMs } from '../../lib/time/process-pause.ts'
 import { sleepAware } from '../lib/sleep-aware-clock.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
-import { deregisterAfterMs, type HealthCheck } from '../../mesh/catalog/check.ts'
+import { deregisterAfterMs, type HealthCheck, withState } from '../../mesh/catalog/check.ts'
 import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
@@ -24,7 +25,7 @@ import type { Op } from '../store/store.ts'
 import { hasRestartedAsOther, portsOf } from './restarted-proxies.ts'
 import { accessorOfNode, notesOfAccessor, putLost, type LostProxies } from './lost-proxies.ts'
 
-const closedOutput = 'The proxy has closed its connection'
+const left = { output: 'The proxy has closed its connection', cause: { kind: 'proxy-left' } satisfies KnownCause }
 
 export const proxyNodeLimits = {
   /** How long a proxy has to open a new stream after it closed its last one. A killed proxy closes its stream, too, and opens none. */
@@ -162,7 +163,7 @@ export class ProxyNodes {
       const isNewPod = services.some(each => each.meta?.[podMeta.uid]) && !this.#options.tables.checkOf(name, podCheck.checkId)
       await this.#options.catalog.change({
         register: [
-          { ...base, check: { ...health, notes: notesOfAccessor(accessorId) }, checks: isNewPod ? [podCheck] : [] },
+          { ...base, check: { ...health, notes: notesOfAccessor(accessorId), accessorId }, checks: isNewPod ? [podCheck] : [] },
           ...services.map(service => ({ ...base, service, checks: checks.filter(each => each.serviceId === service.id) })),
         ],
         deregister: this.#surplus(name, services, checks),
@@ -402,7 +403,7 @@ export class ProxyNodes {
         return this.#remove(life.name, hasLeft || hasSuccessor ? [] : this.#lostRecord(life.name))
       if (isOverdue) return void (life.lostMs = undefined)
       logger.warn({ node: life.name }, 'the proxy of this node is gone; its instances get no more calls')
-      await this.#fail(life.name, hasLeft ? closedOutput : 'The proxy is silent')
+      await this.#fail(life.name, hasLeft ? left : { output: 'The proxy is silent' })
     }
     this.#locked(life.name, work).catch((error: unknown) => {
       if (!isOverdue) life.lostMs = undefined
@@ -420,18 +421,21 @@ export class ProxyNodes {
     return this.#options.tables.checkOf(node, livenessId)?.status === 'critical'
   }
 
-  async #fail(node: string, output: string): Promise<void> {
+  async #fail(node: string, why: { output: string; cause?: KnownCause }): Promise<void> {
     const { tables, catalog } = this.#options
     const check = tables.checkOf(node, livenessId)
     if (!check) return
-    await catalog.change({ register: [{ node, skipNodeUpdate: true, check: { ...check, status: 'critical', output } }] })
+    await catalog.change({ register: [{ node, skipNodeUpdate: true, check: withState(check, { status: 'critical', ...why }) }] })
   }
 
   #lostRecord(node: string): Op[] {
     const { tables, clock } = this.#options
     const liveness = tables.checkOf(node, livenessId)
     // A proxy that closed its connection needs no record. Read that from the check, because this server may have restarted since.
-    const proxies = liveness?.output === closedOutput ? [] : (tables.nodeServices(node).value?.services ?? []).filter(each => each.kind)
+    const proxies =
+      liveness && causeOf(liveness)?.kind === 'proxy-left'
+        ? []
+        : (tables.nodeServices(node).value?.services ?? []).filter(each => each.kind)
     const namesOf = (isMeshGateway: boolean) =>
       proxies
         .filter(each => (each.kind === 'mesh-gateway') === isMeshGateway)

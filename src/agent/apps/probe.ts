@@ -4,11 +4,12 @@
  */
 import type { Socket } from 'node:net'
 import { connect as connectTls, type TLSSocket } from 'node:tls'
+import { otherListenerNote } from '../../lib/dial/other-listener.ts'
 import { type AppTarget, dialApp, dialFromSource } from '../../lib/dial/app.ts'
 import { type DialFailure, dialUnshared, settle } from '../../lib/dial/connect.ts'
-import { listeningAddresses, noteOnRefusal } from '../../lib/dial/listeners.ts'
+import { listeningAddresses, otherListenerOf } from '../../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { appTlsAdvice, lateFault, tlsFaults } from '../../lib/dial/tls-fault.ts'
+import { appTlsAdvice, lateFault, clientCertificateFault, type TlsFault } from '../../lib/dial/tls-fault.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import { isOwnAddress } from '../../lib/net/own-addresses.ts'
@@ -47,8 +48,8 @@ type DialectName = keyof typeof dialects
 const refusal = (text: string, advice: string, reason?: 'tcp') =>
   new MeshError('bad-request', `${text}, so nothing was changed. ${advice}`, reason && { reason })
 
-function tlsRefusal(fault: string, { address, tls }: AppTarget, { url }: AppUrl): MeshError {
-  return refusal(`A sidecar cannot call ${url}`, `${fault} ${appTlsAdvice(fault, address, tls!)}`)
+function tlsRefusal({ kind, text }: TlsFault, { address, tls }: AppTarget, { url }: AppUrl): MeshError {
+  return refusal(`A sidecar cannot call ${url}`, `${text} ${appTlsAdvice(kind, address, tls!)}`)
 }
 
 export interface Probed {
@@ -99,9 +100,9 @@ async function probeProtocol(socket: Socket, app: AppTarget, url: AppUrl, host: 
 }
 
 /** nginx completes the handshake without the client certificate that it demands, and refuses each request. */
-function nginxFault(reply: string): string | undefined {
+function nginxFault(reply: string): TlsFault | undefined {
   const text = /^HTTP\/1\.. 400 .*(No required SSL certificate was sent)/s.exec(reply)?.[1]
-  return text && `${tlsFaults.clientCertificate}: it answers "400 ${text}".`
+  return text === undefined ? undefined : clientCertificateFault(`it answers "400 ${text}"`)
 }
 
 const dial = (app: AppTarget, connect = dialApp) => dialFromSource(app, connectMs, connect)
@@ -149,8 +150,7 @@ async function explainFailure({ cause, reason, tlsFault }: DialFailure, app: App
   const at = hostPort(url.host, url.port)
   const code = cause ?? reason
   if (tlsFault) {
-    const mayBePlain = tlsFault.startsWith(tlsFaults.handshake) && !tlsFault.includes('alert')
-    const spoken = mayBePlain && (await identify({ ...app, port: url.port, tls: undefined }, at))
+    const spoken = tlsFault.kind === 'handshake' && (await identify({ ...app, port: url.port, tls: undefined }, at))
     if (spoken) return refusal(`The app at ${at} speaks ${dialects[spoken].name} without TLS`, `Write ${spoken}://${at}.`)
     return tlsRefusal(tlsFault, app, url)
   }
@@ -164,9 +164,9 @@ async function explainFailure({ cause, reason, tlsFault }: DialFailure, app: App
       `The connection from this host's network address to ${at} timed out`,
       'A firewall may drop it, as on a Kubernetes node. Allow it, or add: --source-address 127.0.0.6',
     )
-  const note = code === 'ECONNREFUSED' ? await noteOnRefusal(app.address, url.port) : undefined
+  const other = code === 'ECONNREFUSED' ? await otherListenerOf(app.address, url.port) : undefined
   return refusal(
-    `Nothing listens at ${hostPort(app.address, url.port)} (${[code, note].filter(Boolean).join('; ')})`,
+    `Nothing listens at ${hostPort(app.address, url.port)} (${[code, other && otherListenerNote(other)].filter(Boolean).join('; ')})`,
     'Start the app, or correct its address.',
     'tcp',
   )

@@ -337,6 +337,8 @@ export function checkedCheck(check: Partial<HealthCheck>, node: string): HealthC
     status: check.status || 'critical',
     notes: check.notes ?? '',
     output: check.output ?? '',
+    ...(check.cause && { cause: check.cause }),
+    ...(check.accessorId && { accessorId: check.accessorId }),
     serviceId: check.serviceId ?? '',
     serviceName: '',
     serviceTags: [],

@@ -61,6 +61,6 @@ export function asExported({ node, service, checks }: CheckServiceNode): CheckSe
   return {
     node,
     service: { ...service, proxy: { mode: '', meshGateway: {}, expose: {}, destinationServiceName, destinationServiceId } },
-    checks: checks.map(each => ({ ...each, notes: '', output: '', definition: {} })),
+    checks: checks.map(({ cause: _cause, accessorId: _accessor, ...each }) => ({ ...each, notes: '', output: '', definition: {} })),
   }
 }

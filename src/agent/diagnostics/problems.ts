@@ -3,7 +3,7 @@ import { compareText } from '../../lib/collections/order.ts'
 import { type AdviceText, advised, commandsIn, isthmus, plainText } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { importCommand } from '../../mesh/authorization/imports.ts'
-import { detailMarks, faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
+import { faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { failureReasons, type Explained } from '../../mesh/records/failure-reasons.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import { failingTarget } from '../../mesh/records/failing-target.ts'
@@ -246,9 +246,8 @@ function cutOffTargets(services: readonly ServiceRows[]): Set<string> {
 }
 
 /** The caller's sidecar cannot tell which hop fails beyond the local mesh gateway, so this uses the gateway's own report. */
-function explainCutOff({ reason, detail, target }: Failures, cutOff: ReadonlySet<string>): Explained | undefined {
-  if (reason !== 'endpoint-unreachable' || !detail.startsWith(detailMarks.ownGateway) || !target || !cutOff.has(shown(target)))
-    return undefined
+function explainCutOff({ reason, mark, target }: Failures, cutOff: ReadonlySet<string>): Explained | undefined {
+  if (reason !== 'endpoint-unreachable' || mark?.kind !== 'own-gateway' || !target || !cutOff.has(shown(target))) return undefined
   return {
     cause: `the local mesh gateway cannot reach the gateways of ${ownerName(target)}`,
     advice: 'Its log names their addresses: check the network between the gateways, and that the remote ones run.',

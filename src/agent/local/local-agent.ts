@@ -15,6 +15,7 @@ import {
   type CheckDefinition,
   type CheckStatus,
   type HealthCheck,
+  withState,
 } from '../../mesh/catalog/check.ts'
 import { registeredUrl } from '../../mesh/catalog/managed-service.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
@@ -495,7 +496,7 @@ export class LocalAgent {
       const isTtl = Boolean(definition?.ttlMs)
       const inCatalog = [this.#node, ...former].map(name => tables.checkOf(name, check.checkId)).find(Boolean)
       // Until its first run, a polled check keeps the status that the catalog showed while this agent was down.
-      const shown = isTtl || !definition ? check : { ...check, ...stateOf(inCatalog ?? check) }
+      const shown = isTtl || !definition ? check : withState(check, inCatalog ?? check)
       const isExpired = isTtl && expiresAtMs !== undefined && expiresAtMs <= clock.nowMs()
       const state = isExpired ? { status: 'critical', output: 'TTL expired while the agent was down' } : {}
       const current = definition && atCurrentAddress(check, definition, this.#services.get(check.serviceId), node.address)
@@ -632,10 +633,6 @@ function programSource(scripts: ScriptSource | undefined): ProgramSource | undef
 
 function unknownService(id: string): MeshError {
   return new MeshError('not-found', `Unknown service ID ${JSON.stringify(id)}. Ensure that the service ID is passed, not the service name.`)
-}
-
-function stateOf({ status, output }: HealthCheck): { status: string; output: string } {
-  return { status, output }
 }
 
 /** If a service has its own address, add it as LAN and WAN address unless these are given. */

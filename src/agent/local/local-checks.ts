@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { inTime } from '../../lib/time/abort.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Timer } from '../../lib/clock.ts'
-import type { CheckDefinition, CheckStatus, HealthCheck } from '../../mesh/catalog/check.ts'
+import { type CheckDefinition, type CheckStatus, type HealthCheck, withState } from '../../mesh/catalog/check.ts'
 import { isAliasCheck, isScriptCheck } from '../../mesh/catalog/registration.ts'
 import { aliasOutcome, type AliasTarget } from '../../checks/alias.ts'
 import { CheckSet, type CheckEntry, type CheckSetOptions } from '../../checks/check-set.ts'
@@ -92,12 +92,15 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     if (before) this.delete(before)
     const kept = before?.check.serviceId === check.serviceId ? before : undefined
     if (before && !kept) this.#reportTakeover(before.check, check)
-    const state = kept ? { status: kept.check.status, output: kept.check.output } : {}
-    const local: LocalCheck = { check: { ...check, ...state }, definition, expiresAtMs, dirty: false, removed: false, program }
-    if (definition && isAliasCheck(definition)) {
-      const { status, output } = aliasOutcome(this.aliasTarget(definition))
-      local.check = { ...local.check, status, output }
+    const local: LocalCheck = {
+      check: withState(check, kept?.check ?? check),
+      definition,
+      expiresAtMs,
+      dirty: false,
+      removed: false,
+      program,
     }
+    if (definition && isAliasCheck(definition)) local.check = withState(check, aliasOutcome(this.aliasTarget(definition)))
     if (local.check.status === 'critical') local.criticalSince = kept?.criticalSince ?? this.#options.clock.monotonicMs()
     this.insert(local)
     this.notifyAliases(check.serviceId)
@@ -265,8 +268,7 @@ interface Added {
 function runsOn(before: LocalCheck, next: { check: HealthCheck; definition: CheckDefinition } & Pick<LocalCheck, 'program'>): boolean {
   const { check, definition, program } = next
   if (!before.runner || before.check.status === 'critical' || !probeOf(definition) || before.program !== program) return false
-  const { status, output } = before.check
-  return isDeepStrictEqual({ ...check, status, output }, before.check) && isDeepStrictEqual(definition, before.definition)
+  return isDeepStrictEqual(withState(check, before.check), before.check) && isDeepStrictEqual(definition, before.definition)
 }
 
 export function unknownCheck(id: string): MeshError {

@@ -4,12 +4,12 @@
  * partition, only the ports of exported names are in the mesh.
  */
 import { isIP } from 'node:net'
+import { causeOf } from '../../mesh/catalog/check-cause.ts'
 import { hostPort, splitHostPort } from '../../lib/net/address.ts'
 import {
   podCheck,
   podMeta,
   podSni,
-  stillServing,
   targetAt,
   type ClusterPort,
   type PodRanges,
@@ -202,7 +202,7 @@ function terminatingRoute({ service }: ServicePort, source: ForeignTables, build
   const instances = builder.read(source.connectInstances(service))
   if (instances.some(({ checks }) => checks.every(each => each.status === 'passing'))) return undefined
   for (const { checks } of instances) {
-    const address = checks.find(each => each.checkId === podCheck.checkId && each.output === stillServing)?.notes
+    const address = checks.find(each => each.checkId === podCheck.checkId && causeOf(each)?.kind === 'pod-serving')?.notes
     const pod = address ? builder.read(source.read(tables => tables.pod(address))) : undefined
     const port = pod?.names.find(each => each.service === service)?.port
     if (pod && port) endpoints.push({ address: pod.address, port, target: targetAt(pod, port), isTerminating: true })

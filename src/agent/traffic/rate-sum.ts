@@ -2,6 +2,7 @@
  * Adds up the counts of reports with different windows, as rates. Percentiles are computed from the merged histograms, because the
  * percentiles of single proxies cannot be averaged.
  */
+import { type FailureMark, markOf } from '../../mesh/records/failure-marks.ts'
 import type { Rates } from '../../mesh/records/traffic-summary.ts'
 import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../wire/traffic-report.ts'
 
@@ -14,6 +15,7 @@ export interface Failures {
   /** The failure reason reported by the process with the most failures; empty if there are none. */
   reason: string
   detail: string
+  mark?: FailureMark | undefined
   target?: Target | undefined
   unanswered: number
   abandoned: number
@@ -39,7 +41,7 @@ export class RateSum {
     this.failures.abandoned += ((counts.abandoned ?? 0) * 1000) / windowMs
     if (cause && failed > this.#mostFailures) {
       this.#mostFailures = failed
-      Object.assign(this.failures, { reason: cause.reason, detail: cause.detail, target: cause.target })
+      Object.assign(this.failures, { reason: cause.reason, detail: cause.detail, mark: markOf(cause), target: cause.target })
     }
     counts.buckets.forEach((count, i) => {
       if (count === 0) return

@@ -1,4 +1,5 @@
 /** The proxies and gateways of the catalog, and whether their checks say that they run. */
+import { causeOf, tlsFaultOf } from '../../mesh/catalog/check-cause.ts'
 import { aggregateStatus, type HealthCheck } from '../../mesh/catalog/check.ts'
 import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
 import { appTlsOf, shownAppUrl } from '../../mesh/catalog/managed-service.ts'
@@ -13,8 +14,8 @@ import type { RefusedProxy } from '../../wire/traffic-report.ts'
 import { namesLeadingTo } from '../catalog/entries/chains.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { appTlsAdvice, tlsFaults } from '../../lib/dial/tls-fault.ts'
-import { otherListenerIn, otherListenerAdvice } from '../../lib/dial/other-listener.ts'
+import { appTlsAdvice } from '../../lib/dial/tls-fault.ts'
+import { otherListenerAdvice } from '../../lib/dial/other-listener.ts'
 
 export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>): CheckServiceNode[] {
   return [...tables.services().value.keys()].flatMap(name =>
@@ -52,7 +53,7 @@ export function isProxyDown({ service, checks }: CheckServiceNode): boolean {
 
 /** Returns the sidecar's pod as NAMESPACE/NAME if that pod is not ready. A terminating pod is not reported. */
 export function unreadyPod({ service: { kind, meta }, checks }: CheckServiceNode): string | undefined {
-  const isUnready = checks.some(({ checkId, output }) => checkId === podCheck.checkId && output === podCheck.output)
+  const isUnready = checks.some(each => each.checkId === podCheck.checkId && causeOf(each)?.kind === 'pod-not-ready')
   return isUnready && kind === 'connect-proxy' ? `${meta?.[podMeta.namespace]}/${meta?.[podMeta.name]}` : undefined
 }
 
@@ -71,15 +72,12 @@ export function appFaultOf(
   { node, service }: CheckServiceNode,
   tables: Pick<Tables, 'checksOfInstance' | 'protocol'>,
 ): AppFault | undefined {
-  for (const { output } of tables.checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')) {
-    const address = otherListenerIn(output)
-    if (address) return { text: `Its port is open only on ${address}.`, advice: otherListenerAdvice(address) }
-    const [tls, found] = [appTlsOf(service.proxy), /^TLS connect \S+ (.+)$/.exec(output)?.[1]]
-    if (!tls || !found) continue
-    // A client agent of an earlier release reports only the code.
-    const text = /^\w*(?:CERT|SIGNATURE)\w*$/.test(found) ? `${tlsFaults.certificate} (${found}).` : found
-    const advice = appTlsAdvice(text, service.proxy.localServiceAddress ?? ipv4Loopback, tls)
-    if (advice) return { text, advice }
+  for (const check of tables.checksOfInstance(node.node, service.proxy.destinationServiceId ?? '')) {
+    const cause = causeOf(check)
+    if (cause?.kind === 'other-listener' && cause.detail)
+      return { text: `Its port is open only on ${cause.detail}.`, advice: otherListenerAdvice(cause.detail) }
+    const [tls, fault] = [appTlsOf(service.proxy), cause && tlsFaultOf(cause)]
+    if (tls && fault) return { text: fault.text, advice: appTlsAdvice(fault.kind, service.proxy.localServiceAddress ?? ipv4Loopback, tls) }
   }
   const url = isManaged(service) && shownAppUrl(service.proxy, tables.protocol(service.proxy.destinationServiceName ?? '').value)
   if (!url) return undefined

@@ -4,7 +4,7 @@
  */
 import { allowsImported, type Authorizer } from '../../mesh/acl/authorizer.ts'
 import { isEdgeKind } from '../../mesh/snapshot/edge-listener.ts'
-import { publicDetail } from '../../mesh/explain/explain-failures.ts'
+import { publicFailure } from '../../mesh/explain/explain-failures.ts'
 import type { Explained } from '../../mesh/records/failure-reasons.ts'
 import { otherPartition } from '../../mesh/names/partition-name.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
@@ -253,7 +253,7 @@ function serviceRows(
       .sort((a, b) => b.requests - a.requests)
       .slice(0, reportLimits.upstreams),
   }
-  const failuresOf = ({ failures }: RateSum) => (seesDetails ? failures : { ...failures, detail: publicDetail(failures) })
+  const failuresOf = ({ failures }: RateSum) => (seesDetails ? failures : { ...failures, ...publicFailure(failures) })
   const ofUpstream = ({ sum, targets }: { sum: RateSum; targets: TargetSum }): UpstreamFailures => {
     const { reason, target } = sum.failures
     const explained = target && mayRead(by, target) ? explainUnreached(reason, target, tables, datacenter) : undefined

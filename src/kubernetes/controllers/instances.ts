@@ -1,15 +1,8 @@
 /** Keeps the stored record and the health check of each pod up to date. A change of readiness updates only that pod's check. */
+import type { KnownCause } from '../../mesh/catalog/check-cause.ts'
 import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
 import { keys } from '../../agent/catalog/keys.ts'
-import {
-  anyPort,
-  podCheck,
-  podNetworkOf,
-  stillServing,
-  type PodName,
-  type PodRanges,
-  type PodRecord,
-} from '../../mesh/catalog/kubernetes.ts'
+import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type PodRecord } from '../../mesh/catalog/kubernetes.ts'
 import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'
 import { podRecordOf } from '../pod-records.ts'
@@ -92,11 +85,13 @@ function widened(ranges: PodRanges | undefined, address: string, pod: PodRecord)
   }
 }
 
-async function writeCheck(
-  { parts: { tables, catalog } }: Scope,
-  node: string,
-  next: Record<'status' | 'output' | 'notes', string>,
-): Promise<void> {
+interface PodHealth {
+  status: string
+  output: string
+  cause?: KnownCause
+}
+
+async function writeCheck({ parts: { tables, catalog } }: Scope, node: string, next: PodHealth & { notes: string }): Promise<void> {
   const stored = tables.checkOf(node, podCheck.checkId)
   if (!stored || (stored.status === next.status && stored.output === next.output && stored.notes === next.notes)) return
   // The write must not recreate the catalog node of a proxy that has just deregistered.
@@ -105,16 +100,20 @@ async function writeCheck(
     if (hasLeft()) throw new Error(`the node ${node} has left`)
     return []
   }
-  await catalog.change({ register: [{ node, skipNodeUpdate: true, check: { ...podCheck, ...next } }], compare }).catch((error: unknown) => {
-    if (!hasLeft()) throw error
-  })
+  await catalog
+    .change({ register: [{ node, skipNodeUpdate: true, check: { ...podCheck, cause: undefined, ...next } }], compare })
+    .catch((error: unknown) => {
+      if (!hasLeft()) throw error
+    })
 }
 
 /**
  * Returns the status of the pod's check. With `warning`, the sidecar has weight 0 and gets no calls. `name` is undefined for a mesh gateway.
  */
-function healthOf({ state, isServing }: MeshPod, name: PodName | undefined): { status: string; output: string } {
-  if (state === 'terminating' && isServing && name?.isSelected) return { status: 'critical', output: stillServing }
+function healthOf({ state, isServing }: MeshPod, name: PodName | undefined): PodHealth {
+  if (state === 'terminating' && isServing && name?.isSelected)
+    return { status: 'critical', output: 'The pod is terminating, and still serves', cause: { kind: 'pod-serving' } }
+  if (state === 'not ready') return { status: 'critical', output: podCheck.output, cause: podCheck.cause }
   if (state !== 'ready') return { status: 'critical', output: `The pod is ${state}` }
   if (name && name.port === undefined) return { status: 'warning', output: 'The pod declares no port, so it only makes calls' }
   if (name?.isSelected === false)

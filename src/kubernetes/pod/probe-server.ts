@@ -6,6 +6,7 @@ import { hash } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type IncomingMessage, type Server } from 'node:http'
 import { setTimeout as delay } from 'node:timers/promises'
+import { isRefusal } from '../../checks/poll.ts'
 import { checkGrpc } from '../../checks/http2.ts'
 import { checkTcp } from '../../checks/tcp.ts'
 import { hostPort, type HostPort } from '../../lib/net/address.ts'
@@ -58,16 +59,29 @@ async function reply(request: IncomingMessage, source: ProbeSource, signal: Abor
   if (probe.isPreStop) await source.drained()
   // Without transparent proxying, the sidecar binds the app's ports on the pod's address, so the app is only on loopback.
   const hosts = source.mode === 'transparent' ? [request.socket.localAddress!, '127.0.0.1'] : ['127.0.0.1']
-  const first = await runProbe(probe, hosts[0]!, request, signal).catch(failed)
+  const first = await runProbe(probe, hosts[0]!, request, signal)
   // Try loopback only after a refused connection, because a hook must not run twice.
-  return hosts[1] && /ECONNREFUSED|connection refused/.test(first[1]) ? runProbe(probe, hosts[1], request, signal) : first
+  return (hosts[1] && first.isRefused ? await runProbe(probe, hosts[1], request, signal) : first).reply
 }
 
-async function runProbe(probe: AppProbe, host: string, request: IncomingMessage, signal: AbortSignal): Promise<Reply> {
-  if (probe.protocol.startsWith('http')) return probeHttp(probe, host, request, signal).then(status => [status < 400 ? 200 : status, ''])
+async function runProbe(
+  probe: AppProbe,
+  host: string,
+  request: IncomingMessage,
+  signal: AbortSignal,
+): Promise<{ reply: Reply; isRefused: boolean }> {
+  if (probe.protocol.startsWith('http'))
+    return probeHttp(probe, host, request, signal).then(
+      status => ({ reply: [status < 400 ? 200 : status, ''], isRefused: false }),
+      (error: unknown) => ({ reply: failed(error), isRefused: isRefusal(error) }),
+    )
   const address = hostPort(host, probe.port)
-  const { status, output } = await (probe.protocol === 'tcp'
+  const {
+    status,
+    output,
+    isRefused = false,
+  } = await (probe.protocol === 'tcp'
     ? checkTcp({ tcp: address, timeoutMs }, signal)
     : checkGrpc({ grpc: `${address}/${probe.path}`, timeoutMs }, signal))
-  return [status === 'passing' ? 200 : 503, output]
+  return { reply: [status === 'passing' ? 200 : 503, output], isRefused }
 }

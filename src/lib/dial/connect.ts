@@ -7,7 +7,7 @@ import { timerDelay } from '../duration.ts'
 import { unrefInApp } from '../net/unref-sockets.ts'
 import { useSharedBuffer, socketOptions } from '../node-internals/socket-reads.ts'
 import { peerLeaf } from '../tls/peer-leaf.ts'
-import { certificateFault, handshakeFault } from './tls-fault.ts'
+import { certificateFault, handshakeFault, type TlsFault } from './tls-fault.ts'
 
 export type Dialed<S> = DialSuccess<S> | DialFailure
 interface DialSuccess<S> {
@@ -24,6 +24,8 @@ export interface DialFailure {
   /** The error code of the system, such as `ECONNREFUSED`, followed by the problem of the egress proxy if that was tried. */
   cause?: string | undefined
   proxyProblem?: string
+  /** Set with `proxyProblem`: the error code of the direct attempt. */
+  directCause?: string | undefined
   /** The other end accepted the connection, and then did not finish the handshake in time. */
   wasAccepted?: boolean
   /** Set by a dial within the mesh if the TCP connection was established, so that the handshake has failed. */
@@ -31,7 +33,7 @@ export interface DialFailure {
   /** Set if the server's certificate is refused for its dates. */
   dateFault?: { early: boolean; text: string } | undefined
   /** Set by `dialPublicTls` if the server accepted the connection (tls-fault.ts). */
-  tlsFault?: string
+  tlsFault?: TlsFault
 }
 
 export const refused: DialFailure = { ok: false, reason: 'refused', reset: 'remote connection failure' }
@@ -88,7 +90,8 @@ export async function dialTcp(
     return { ok: true, stream: socket, connectMs }
   } catch (error) {
     const failure = deadline.signal.aborted ? timedOut : { ...refused, cause: (error as NodeJS.ErrnoException).code }
-    return proxyProblem === undefined ? failure : { ...failure, proxyProblem, cause: `${failure.cause ?? failure.reason}; ${proxyProblem}` }
+    if (proxyProblem === undefined) return failure
+    return { ...failure, proxyProblem, directCause: failure.cause, cause: `${failure.cause ?? failure.reason}; ${proxyProblem}` }
   } finally {
     clearTimeout(timer)
   }
@@ -116,7 +119,7 @@ export async function dialPublicTls(
   }
   socket.setNoDelay(true)
   let isConnected = tcp !== undefined
-  let tlsFault: string | undefined
+  let tlsFault: TlsFault | undefined
   const onError = (error: Error) => (tlsFault ??= handshakeFault(error, peerLeaf(socket) !== undefined))
   socket.once('connect', () => (isConnected = true))
   // At `_tlsError`, the socket still has the server's certificate.

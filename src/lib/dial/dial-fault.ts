@@ -13,8 +13,7 @@ export interface DialFault {
 }
 
 /** Explains a connection that was not opened. `at` is the address that was dialled. */
-export function connectFault({ cause, proxyProblem }: Extract<Handshake, { end: 'unconnected' }>, at: string): DialFault {
-  const code = cause?.split(';')[0]
+export function connectFault({ cause: code, proxyProblem }: Extract<Handshake, { end: 'unconnected' }>, at: string): DialFault {
   // Behind an egress proxy, the direct attempt is expected to fail, unless the address itself has answered it.
   if (proxyProblem !== undefined && code !== 'ECONNREFUSED')
     return {

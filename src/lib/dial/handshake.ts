@@ -5,7 +5,7 @@ import { peerLeaf } from '../tls/peer-leaf.ts'
 import { type PlainTarget, dialTcp } from './connect.ts'
 
 export type Handshake =
-  /** `cause` is undefined after a timeout. */
+  /** `cause` is the error code of the direct attempt, and undefined after a timeout. */
   | { end: 'unconnected'; cause: string | undefined; proxyProblem: string | undefined }
   /** `verifyError` is the code of Node's own verification, if that has failed. */
   | { end: 'certificate'; chain: X509Certificate[]; verifyError?: string }
@@ -23,7 +23,12 @@ export async function handshake(
   presentedChain = (socket: TLSSocket) => [peerLeaf(socket) ?? []].flat(),
 ): Promise<Handshake> {
   const dialed = await dialTcp(at, timeoutMs)
-  if (!dialed.ok) return { end: 'unconnected', cause: dialed.cause, proxyProblem: dialed.proxyProblem }
+  if (!dialed.ok)
+    return {
+      end: 'unconnected',
+      cause: dialed.proxyProblem === undefined ? dialed.cause : dialed.directCause,
+      proxyProblem: dialed.proxyProblem,
+    }
   return new Promise(resolve => {
     // The caller verifies the certificate, in the same way as a sidecar.
     const socket = connectTls({ ...options, socket: dialed.stream, rejectUnauthorized: false })

@@ -7,7 +7,6 @@ import { SocketAddress } from 'node:net'
 import { endianness } from 'node:os'
 import { hostPort } from '../net/address.ts'
 import { isSameAddress } from '../net/own-addresses.ts'
-import { otherListenerNote } from './other-listener.ts'
 
 const listenState = '0A'
 const maxTableBytes = 4 * 1024 * 1024
@@ -57,13 +56,13 @@ function addressesIn(table: Table, port: number): string[] {
   return [...new Set(table.flatMap(([address, each]) => (each === port ? addressOf(address) : [])))]
 }
 
-/** Explains a refused connection to a loopback address: returns a note on where else its port is open, if anywhere. */
-export async function noteOnRefusal(address: string, port: number): Promise<string | undefined> {
+/** Explains a refused connection to a loopback address: returns where else its port is open, if anywhere. */
+export async function otherListenerOf(address: string, port: number): Promise<string | undefined> {
   if (address !== '::1' && !address.startsWith('127.')) return undefined
   const all = await listeningAddresses(port)
   // The app may have begun to listen on this address since the refusal.
   if (all.length === 0 || all.includes(address) || all.includes(address === '::1' ? '::' : '0.0.0.0')) return undefined
-  return otherListenerNote(hostPort(all[0]!, port))
+  return hostPort(all[0]!, port)
 }
 
 async function readTable(path: string): Promise<Table> {

@@ -1,11 +1,11 @@
-/** The note that follows a refused connection if its port is open on another address of the host. Checks and proxies write it, and diagnoses read it. */
+/** The note that follows a refused connection if its port is open on another address of the host. */
 
 export function otherListenerNote(at: string): string {
   return `the port is open only on ${at}`
 }
 
-/** Extracts the address from a text that contains the note of `otherListenerNote`. */
-export function otherListenerIn(text: string): string | undefined {
+/** Extracts the address from the note. Use this only for an earlier release, which reports no field with it. */
+export function earlierOtherListener(text: string): string | undefined {
   return /the port is open only on ([\d.]+:\d+|\[[\da-f:]+\]:\d+)/.exec(text)?.[1]
 }
 

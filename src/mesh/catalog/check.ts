@@ -90,6 +90,15 @@ export const HealthCheckDefinition = z.object({
   shell: z.string().optional(),
 })
 
+/** Why a check fails, for programs. The check's output says the same in words. Read it with `causeOf` (check-cause.ts). */
+export const CheckCause = z.object({
+  /** The kind of a `KnownCause`. A later release may send others. */
+  kind: z.string(),
+  /** The address of the other listener, or the text of the TLS fault. */
+  detail: z.string().optional(),
+})
+export type CheckCause = z.infer<typeof CheckCause>
+
 export const HealthCheck = z.object({
   node: z.string().default(''),
   checkId: z.string().default(''),
@@ -98,6 +107,9 @@ export const HealthCheck = z.object({
   status: z.string().default('critical'),
   notes: z.string().default(''),
   output: z.string().default(''),
+  cause: CheckCause.optional().meta({ internal: true }),
+  /** On the liveness check of an agentless proxy: the accessor of the token that has registered it. */
+  accessorId: z.string().optional().meta({ internal: true }),
   serviceId: z.string().default(''),
   serviceName: z.string().default(''),
   serviceTags: z.array(z.string()).default([]),
@@ -111,6 +123,14 @@ export const HealthCheck = z.object({
   modifyIndex: z.number().default(0),
 })
 export type HealthCheck = z.infer<typeof HealthCheck>
+
+/** Returns the check with another result. The cause belongs to the output, so the former one is dropped. */
+export function withState(
+  { cause: _former, ...check }: HealthCheck,
+  { status, output, cause }: Pick<HealthCheck, 'status' | 'output' | 'cause'>,
+): HealthCheck {
+  return { ...check, status, output, ...(cause && { cause }) }
+}
 
 export const nodeMaintenanceId = '_node_maintenance'
 export const serviceMaintenancePrefix = '_service_maintenance:'

@@ -13,10 +13,13 @@ export const podStatusPort = 20_200
  * The health check on a pod's catalog node. Only servers write it, and it is critical until they have seen the pod. Its `Notes` field holds
  * the pod's address.
  */
-export const podCheck = { checkId: 'kubernetes-pod', name: 'Kubernetes Pod', status: 'critical', output: 'The pod is not ready' } as const
-
-/** The output of `podCheck` for a terminating pod that still passes its readiness probes. */
-export const stillServing = 'The pod is terminating, and still serves'
+export const podCheck = {
+  checkId: 'kubernetes-pod',
+  name: 'Kubernetes Pod',
+  status: 'critical',
+  output: 'The pod is not ready',
+  cause: { kind: 'pod-not-ready' },
+} as const
 
 /** A Kubernetes Service of the type ExternalName. `domain` is the DNS domain of the Kubernetes cluster. */
 export interface ExternalName {

@@ -1,10 +1,11 @@
 /**
- * Explains why calls fail and what to do. It refines the default texts of failure-reasons.ts by the failure's detail and the service's
+ * Explains why calls fail and what to do. It refines the default texts of failure-reasons.ts by the failure's mark, its error code and the service's
  * owner.
  */
+import { type FailureMark, markTexts } from '../records/failure-marks.ts'
 import { advised, isthmus } from '../../lib/text/advice.ts'
 import { isTlsError } from '../../lib/dial/tls-fault.ts'
-import { otherListenerAdvice, otherListenerIn } from '../../lib/dial/other-listener.ts'
+import { otherListenerAdvice } from '../../lib/dial/other-listener.ts'
 import { checkNetwork, failureReasons, type Explained, type FailureReason } from '../records/failure-reasons.ts'
 
 /** A proxy without file descriptors is itself at fault, whichever upstream it was dialing. */
@@ -14,13 +15,17 @@ export const noDescriptors = {
   advice: 'Raise its limit (LimitNOFILE of systemd, ulimit -n), or look for a client that keeps opening connections.',
 } as const
 
-/** Prefixes of a failure's detail text that select a more specific explanation of its reason. */
-export const detailMarks = { ownGateway: 'own gateway', subset: 'subset', tls: 'a TLS handshake' } as const
+interface Failure {
+  reason: string
+  detail: string
+  mark?: FailureMark | undefined
+}
 
-/** Reduces a failure's detail for a reader who may not see the addresses and identities of instances. */
-export function publicDetail({ reason, detail }: { reason: string; detail: string }): string {
-  if (reason === 'timeout' || reason === 'protocol-mismatch') return detail
-  return Object.values(detailMarks).find(mark => detail.startsWith(mark)) ?? ''
+/** Reduces a failure for a reader who may not see the addresses and identities of instances. */
+export function publicFailure({ reason, detail, mark }: Failure): Failure {
+  if (reason === 'timeout' || reason === 'protocol-mismatch') return { reason, detail, mark }
+  const [kind, text = ''] = Object.entries(markTexts).find(([each]) => each === mark?.kind) ?? []
+  return { reason, detail: text, mark: kind === undefined ? undefined : { kind } }
 }
 
 /** Explanations for an upstream that is called through a mesh gateway of the caller's own cluster or partition. */
@@ -61,18 +66,18 @@ export function ownerName({ peer, partition }: Owner): string {
   return partition ? `partition ${partition}` : `peer ${peer}`
 }
 
-export function explainFailures({ reason, detail }: { reason: string; detail: string }, owner: Owner = { peer: '' }): Explained {
+export function explainFailures({ reason, detail, mark }: Failure, owner: Owner = { peer: '' }): Explained {
   const { peer, partition, throughGateways } = owner
   const code = `(${detail === '' ? reason : `${reason}, ${detail}`})`
   if (noDescriptors.codes.test(detail)) return { cause: `${noDescriptors.cause} ${code}`, advice: noDescriptors.advice }
-  const elsewhere = reason === 'app-unreachable' && otherListenerIn(detail)
+  const elsewhere = reason === 'app-unreachable' && mark?.kind === 'other-listener' && mark.at
   if (elsewhere) return { cause: `its sidecar cannot connect to the app ${code}`, advice: otherListenerAdvice(elsewhere) }
   if (reason === 'app-unreachable' && isTlsError(detail))
     return {
       cause: `its sidecar cannot connect to the app by TLS ${code}`,
       advice: "The sidecar's log has the reason. A sidecar of an earlier release also refuses a pinned certificate.",
     }
-  if (reason === 'protocol-mismatch' && detail === detailMarks.tls)
+  if (reason === 'protocol-mismatch' && mark?.kind === 'tls')
     return {
       cause: `the caller speaks TLS, but the service is configured as HTTP ${code}`,
       advice:
@@ -97,11 +102,7 @@ export function explainFailures({ reason, detail }: { reason: string; detail: st
   // A peer's gateway gives the same response if it has no instance for a request.
   if (reason === 'app-unreachable' && peer !== '')
     return { cause: `${peer} reaches no app for them (${reason})`, advice: 'Tell its operator; isthmus top there names the cause.' }
-  const marked = detail.startsWith(detailMarks.ownGateway)
-    ? ownGatewayCauses
-    : detail.startsWith(detailMarks.subset)
-      ? subsetCauses
-      : undefined
+  const marked = mark?.kind === 'own-gateway' ? ownGatewayCauses : mark?.kind === 'subset' ? subsetCauses : undefined
   const special = marked?.get(reason)
   if (special) return { ...special, cause: `${special.cause} ${code}` }
   if (reason === 'endpoint-unreachable' && (peer !== '' || throughGateways)) {

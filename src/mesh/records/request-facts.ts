@@ -2,6 +2,7 @@
  * The facts about one finished request or TCP connection, from which access logs, spans, `tap` and the proxy's own log are built. Methods,
  * paths and header values have one character for each byte, and contain no secrets.
  */
+import type { FailureMark } from './failure-marks.ts'
 import type { FailureReason } from './failure-reasons.ts'
 
 /** The reason for a failure or denial; empty if the app answered an allowed call. */
@@ -37,6 +38,7 @@ export interface CallFacts {
   readonly reason: Reason
   /** More about the reason, such as `ECONNREFUSED`. */
   readonly detail: string
+  readonly mark?: FailureMark | undefined
   /** The response came from the next hop, not from this proxy. */
   readonly isForwarded: boolean
   readonly retried: boolean

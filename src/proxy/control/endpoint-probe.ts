@@ -91,7 +91,7 @@ class Probe {
 
   #unconnected(attempt: Extract<Handshake, { end: 'unconnected' }>): Finding {
     const isGateway = this.#target.peer !== ''
-    const { cause } = attempt
+    const { cause, proxyProblem } = attempt
     const { step, text, advice } = connectFault(attempt, this.at)
     if (isGateway && step !== 'tcp') return { code: 'gateway-unreachable', text: `cannot be reached: ${text}`, next: advice }
     const meaning =
@@ -102,7 +102,7 @@ class Probe {
           : cause
     return {
       code: isGateway ? 'gateway-unreachable' : 'endpoint-unreachable',
-      text: `cannot be reached: ${meaning}`,
+      text: `cannot be reached: ${meaning}${proxyProblem ? `; ${proxyProblem}` : ''}`,
       next: this.#checkListener,
     }
   }

@@ -51,9 +51,9 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
   for (const [{ upstream, outcome }, count] of metrics.counted('isthmus_proxy_dials_total'))
     if (upstream) row(upstream)[outcome === 'ok' ? 'connections' : 'failedConnections'] += count
   const failures: TrafficSample['failures'] = new Map()
-  for (const [{ door, upstream = '', reason = '' }, count, { detail, target }] of metrics.failures()) {
+  for (const [{ door, upstream = '', reason = '' }, count, { detail, mark, target }] of metrics.failures()) {
     row(upstream)
-    const cause = { reason, detail, count, ...remoteTarget(target) }
+    const cause = { reason, detail, count, ...(mark && { mark }), ...remoteTarget(target) }
     failures.set(upstream, (failures.get(upstream) ?? new Map()).set(`${door} ${reason}`, cause))
   }
   const unanswered: TrafficSample['unanswered'] = new Map()

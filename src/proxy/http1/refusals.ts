@@ -2,7 +2,7 @@
  * The reasons to refuse a message, each a small negative number that parsers return without allocating anything. `status` is the response
  * to a refused request. A refused response always becomes a 502.
  */
-import { detailMarks } from '../../mesh/explain/explain-failures.ts'
+import { markTexts } from '../../mesh/records/failure-marks.ts'
 
 export interface Refusal {
   status: number
@@ -26,7 +26,7 @@ export function refusalOf(code: number): Refusal {
 
 export const bad = {
   method: refusal(400, 'invalid method token'),
-  tls: refusal(400, detailMarks.tls),
+  tls: refusal(400, markTexts.tls),
   target: refusal(400, 'invalid request target'),
   targetLong: refusal(414, 'request target too long'),
   requestLine: refusal(400, 'malformed request line'),

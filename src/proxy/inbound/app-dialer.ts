@@ -1,5 +1,6 @@
 /** Connects a sidecar to its app. Failures are logged here, because the operator of the app has to fix them. */
 import type { Socket } from 'node:net'
+import { otherListenerNote } from '../../lib/dial/other-listener.ts'
 import { dialApp } from '../../lib/dial/app.ts'
 import type { Dialed } from '../../lib/dial/connect.ts'
 import { lateFault } from '../../lib/dial/tls-fault.ts'
@@ -11,7 +12,7 @@ import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { AppAddress } from './app-address.ts'
-import { noteOnRefusal } from '../../lib/dial/listeners.ts'
+import { otherListenerOf } from '../../lib/dial/listeners.ts'
 
 type Self = SidecarPlan['self']
 export type App = NonNullable<Self['app']>
@@ -26,14 +27,14 @@ const settings: TimeSettings = {
 export type DialApp = (app: App, timeoutMs: number, callerUri: string | undefined) => Promise<Dialed<Socket>>
 
 /** Minimum interval between two lookups of the host's listening sockets, which explain a refused connection. */
-const noteMs = 2000
+const lookupMs = 2000
 
 export class AppDialer {
   /** The cause of the last failure, if the app's port was open on another address, or the app serves TLS. */
   lastCause: Cause | undefined
   /** Called for each connection that fails. */
   onFailure: (() => void) | undefined
-  #note: { atMs: number; text: Promise<string | undefined> } | undefined
+  #lookup: { atMs: number; found: Promise<string | undefined> } | undefined
   readonly #failures: FailureLog
   readonly #dial: DialApp
   readonly #cpuBudget: CpuBudget | undefined
@@ -55,13 +56,16 @@ export class AppDialer {
     const dialed = await this.#address.dial(app, localConnectTimeoutMs, (at, timeoutMs) => this.#dial(at, timeoutMs, callerUri))
     if (dialed.ok) {
       this.#cpuBudget?.add(dialed.stream)
-      if (app.tls) void lateFault(dialed.stream).then(fault => fault && this.#report(app, fault))
+      if (app.tls) void lateFault(dialed.stream).then(fault => fault && this.#report(app, fault.text))
       return dialed
     }
-    const note = dialed.cause === 'ECONNREFUSED' && !app.socketPath ? await this.#noteOn(app) : undefined
-    this.lastCause = note === undefined ? undefined : { reason: 'app-unreachable', detail: `${dialed.cause}; ${note}` }
+    const at = dialed.cause === 'ECONNREFUSED' && !app.socketPath ? await this.#otherListenerOf(app) : undefined
+    this.lastCause =
+      at === undefined
+        ? undefined
+        : { reason: 'app-unreachable', detail: `${dialed.cause}; ${otherListenerNote(at)}`, mark: { kind: 'other-listener', at } }
     if (app.tls && dialed.cause) this.lastCause ??= { reason: 'app-unreachable', detail: dialed.cause }
-    this.#report(app, dialed.tlsFault ?? this.lastCause?.detail ?? dialed.cause ?? dialed.reset)
+    this.#report(app, dialed.tlsFault?.text ?? this.lastCause?.detail ?? dialed.cause ?? dialed.reset)
     return dialed
   }
 
@@ -70,10 +74,10 @@ export class AppDialer {
     this.#failures.report('warn', '', `cannot reach the app at ${addressText(app)}: ${cause}`)
   }
 
-  #noteOn({ address, port }: App): Promise<string | undefined> {
+  #otherListenerOf({ address, port }: App): Promise<string | undefined> {
     const nowMs = performance.now()
-    if (!this.#note || nowMs - this.#note.atMs > noteMs) this.#note = { atMs: nowMs, text: noteOnRefusal(address, port) }
-    return this.#note.text
+    if (!this.#lookup || nowMs - this.#lookup.atMs > lookupMs) this.#lookup = { atMs: nowMs, found: otherListenerOf(address, port) }
+    return this.#lookup.found
   }
 }
 

@@ -126,6 +126,7 @@ function describe(record: RequestRecord, plan: Plan, told: string | undefined): 
     intention: `${decision?.rule ?? ''}${decision?.permission === undefined ? '' : `, permission ${decision.permission}`}`,
     reason: cause.reason,
     detail: cause.detail,
+    mark: cause.mark,
     isForwarded,
     retried: outcome.retried,
     localAddress: connection.addresses.local,

@@ -2,6 +2,7 @@
  * All metrics of the proxies. Label values come from the plan and from the constants here, so their number is bounded; caller names have
  * their own limit. A request increments plain counters that were looked up beforehand, and prom-client reads them at each scrape.
  */
+import type { Cause } from './request-record.ts'
 import type { KeyFailure } from '../../wire/key-refresher.ts'
 import { createRegistry, Gauge, readMetrics, registerCollected, registerCounter, Registry, type MetricsJson } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
@@ -16,7 +17,6 @@ import { HostRefusals } from './host-refusals.ts'
 import { LimitReport } from './limit-report.ts'
 import { bucketOf, durationBoundsMs, registerDurations, type Durations } from './durations.ts'
 import type { Outcome } from '../http1/request-handler.ts'
-import type { Reason } from '../../mesh/records/request-facts.ts'
 
 /** The maximum number of denial series (caller and reason) for each peer and partition. Further callers are counted as `*`. */
 export const maxDenialSeries = 256
@@ -84,6 +84,7 @@ export interface Avoided {
 
 interface LastFailure {
   detail: string
+  mark: Cause['mark']
   target: UpstreamResource | undefined
 }
 
@@ -355,15 +356,10 @@ export class ProxyMetrics {
     return this.#tally(name, labels)
   }
 
-  countFailure(
-    direction: Direction,
-    upstream: string,
-    { reason, detail }: { reason: Reason; detail: string },
-    target?: UpstreamResource,
-  ): void {
+  countFailure(direction: Direction, upstream: string, { reason, detail, mark }: Cause, target?: UpstreamResource): void {
     const tally = this.#tally('isthmus_proxy_failures_total', { door: direction, upstream, reason })
     tally.count += 1
-    this.#lastFailures.set(tally, { detail, target })
+    this.#lastFailures.set(tally, { detail, mark, target })
   }
 
   countRemoteDenial(upstream: string, target: UpstreamName): void {

@@ -1,4 +1,5 @@
 /** Distinguishes traffic of another protocol from a malformed HTTP request, and builds the log message for each. */
+import type { Cause } from './request-record.ts'
 import type { CallFacts } from '../../mesh/records/request-facts.ts'
 import { bad, refusalOf } from '../http1/refusals.ts'
 
@@ -12,6 +13,10 @@ export function isMalformedInMesh({ reason, door, peerUri }: CallFacts, upstream
 
 export function isOtherProtocol({ detail }: CallFacts): boolean {
   return noRequestLine.has(detail)
+}
+
+export function mismatchCause({ detail }: CallFacts): Cause {
+  return { reason: 'protocol-mismatch', detail, ...(detail === refusalOf(bad.tls).reason && { mark: { kind: 'tls' } }) }
 }
 
 export function malformedText(call: CallFacts): string {

@@ -17,7 +17,7 @@ import { FailureLog } from './failure-log.ts'
 import type { ProxyMetrics } from './metrics.ts'
 import { Calls } from './call-facts.ts'
 import { LogWriter, type Losses } from './log-writer.ts'
-import { isMalformedInMesh, isOtherProtocol, malformedText } from './protocol-mismatch.ts'
+import { isMalformedInMesh, isOtherProtocol, malformedText, mismatchCause } from './protocol-mismatch.ts'
 import { RecordedConnection, type Cause, type RequestRecord, type RecordedSocket, type TlsFacts } from './request-record.ts'
 import { TapReports } from './tap-reports.ts'
 import { Tracer } from './tracer.ts'
@@ -216,7 +216,7 @@ export class Recorder {
   #noteMalformed(call: CallFacts, record: RequestRecord): void {
     const { upstream } = record.connection
     const isMismatch = isOtherProtocol(call)
-    this.#options.metrics.countFailure(call.door, upstream, isMismatch ? { reason: 'protocol-mismatch', detail: call.detail } : call)
+    this.#options.metrics.countFailure(call.door, upstream, isMismatch ? mismatchCause(call) : call)
     this.#failures.report(isMismatch ? 'warn' : 'info', upstream, malformedText(call), record)
   }
 

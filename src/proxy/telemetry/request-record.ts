@@ -2,6 +2,7 @@
  * The record of one request or TCP connection, the same for every protocol. Handlers only store references in it. They are converted to text
  * only when the recorder needs it, so a request that is not logged, traced or tapped costs only a few assignments.
  */
+import type { FailureMark } from '../../mesh/records/failure-marks.ts'
 import type { ClientSocket } from '../sockets/client-socket.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
@@ -32,6 +33,7 @@ export type ReadableHead = Pick<TracedHead, 'get'>
 export interface Cause {
   reason: Reason
   detail: string
+  mark?: FailureMark | undefined
 }
 
 const uploadBytes = 256 * 1024

@@ -54,7 +54,7 @@ export class ServiceDialer implements OutsideDialer {
     if (dialed.ok) keepAlive(dialed.stream, true)
     else
       this.#onFailure(
-        `cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.tlsFault ?? dialed.cause ?? dialed.reset}`,
+        `cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.tlsFault?.text ?? dialed.cause ?? dialed.reset}`,
       )
     if (!dialed.ok && !this.#tls?.sni) this.#onUnreached(endpoint.address)
     return dialed

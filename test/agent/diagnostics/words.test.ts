@@ -5,7 +5,7 @@ import { RateSum } from '../../../src/agent/traffic/rate-sum.ts'
 import { TargetSum } from '../../../src/agent/traffic/target-sum.ts'
 import type { ServiceRows } from '../../../src/agent/traffic/traffic-rows.ts'
 import { createLogger, parseLogLine, type LogLine } from '../../../src/lib/log.ts'
-import { explainFailures, publicDetail } from '../../../src/mesh/explain/explain-failures.ts'
+import { explainFailures, publicFailure } from '../../../src/mesh/explain/explain-failures.ts'
 import { compile, resourceKey, type SidecarPlan, type UpstreamPlan } from '../../../src/mesh/plan/plan.ts'
 import { Self, UpstreamResource, type Endpoints, type Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
@@ -71,7 +71,7 @@ t.test('a failure behind the local gateway is not blamed on the hosts of the ser
   const fail = '100% of the calls from web to api@west fail: the local mesh gateway'
   const unsure = `${fail} accepts connections, but it does not reach the remote gateway, or that one reaches no sidecar (endpoint-unreachable, own gateway`
   t.same(textsForWeb(web(cause.detail)), [`${unsure} 127.0.0.1:8443: timeout).`])
-  t.same(textsForWeb(web(publicDetail(cause))), [`${unsure}).`], 'for a token that may not see addresses')
+  t.same(textsForWeb(web(publicFailure(cause).detail)), [`${unsure}).`], 'for a token that may not see addresses')
   t.same(textsForWeb(web(cause.detail), rowsOf('gateway', 'mesh-gateway', { failedConnections: 2 })), [
     `${fail} cannot reach the gateways of peer west.`,
   ])

@@ -25,7 +25,7 @@ const appAt = (port: number, ca: string, serverName = address) => ({ address, po
 
 async function outcome(app: ReturnType<typeof appAt>): Promise<string | undefined> {
   const dialed = await dialApp(app, 30_000)
-  if (!dialed.ok) return dialed.tlsFault
+  if (!dialed.ok) return dialed.tlsFault?.text
   dialed.stream.destroy()
   return 'passes'
 }
@@ -63,7 +63,7 @@ for (const maxVersion of ['TLSv1.2', 'TLSv1.3'] as const) {
     server.on('secureConnection', (socket: TLSSocket) => socket.end('x'))
     const app = appAt(port, factory.cert)
     const first = await dialApp(app, 30_000)
-    if (!first.ok) throw new Error(first.tlsFault)
+    if (!first.ok) throw new Error(first.tlsFault?.text)
     await once(first.stream, 'data')
     first.stream.destroy()
     const { cert, key } = issue('factory')
@@ -90,7 +90,7 @@ t.test('the certificate of a renegotiation is verified too', async t => {
   )
   const firstEvent = async (ca: string) => {
     const dialed = await dialApp(appAt(port, ca), 30_000)
-    if (!dialed.ok) throw new Error(dialed.tlsFault)
+    if (!dialed.ok) throw new Error(dialed.tlsFault?.text)
     dialed.stream.write('x')
     const event = await Promise.race(['data', 'close'].map(name => once(dialed.stream, name).then(() => name)))
     dialed.stream.destroy()
@@ -103,7 +103,7 @@ t.test('the certificate of a renegotiation is verified too', async t => {
 t.test('a connection loses its pin only if its own certificate leaves the file', async t => {
   const { port } = await serve(factory)
   const dialed = await dialApp(appAt(port, root.cert + factory.cert), 30_000)
-  if (!dialed.ok) throw new Error(dialed.tlsFault)
+  if (!dialed.ok) throw new Error(dialed.tlsFault?.text)
   t.equal(hasLostPin(dialed.stream, appAt(port, factory.cert)), false)
   t.equal(hasLostPin(dialed.stream, appAt(port, root.cert)), true)
   dialed.stream.destroy()

@@ -8,7 +8,7 @@ import type { Permission } from '../../../../mesh/acl/permission.ts'
 import { checkNodeService } from '../../../../mesh/catalog/registration.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { clockHeader, ownNodePrefix } from '../../../../wire/internal-api.ts'
-import { ProxyNodeReport } from '../../../../wire/proxy-node-report.ts'
+import { ProxyNodeReport, checkCausesHeader, withCauses } from '../../../../wire/proxy-node-report.ts'
 import { checkedNode, checkedService } from '../../../catalog/catalog.ts'
 import { isProxyNode } from '../../../catalog/liveness-check.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
@@ -49,7 +49,12 @@ async function firstReport(call: Call, digest: string): Promise<void> {
   const foreign = checks.find(({ serviceId }) => !services.some(each => each.id === serviceId))
   if (foreign) throw new MeshError('invalid', `check ${JSON.stringify(foreign.checkId)} belongs to no service of the report`)
   await proxyNodes.report(
-    { node, services: services.map(each => admitted(call, name, each, address)), checks, accessorId: call.caller.accessorId },
+    {
+      node,
+      services: services.map(each => admitted(call, name, each, address)),
+      checks: withCauses(checks, call.header(checkCausesHeader)),
+      accessorId: call.caller.accessorId,
+    },
     { digest, permissions },
   )
 }

@@ -3,6 +3,7 @@
  * pod's namespace must own the pod's service name.
  */
 import * as z from 'zod'
+import type { AclToken } from '../mesh/acl/records.ts'
 import type { Authenticator } from '../agent/acl/logins.ts'
 import { MeshError } from '../lib/errors.ts'
 import type { Identity } from '../mesh/acl/binding.ts'
@@ -68,11 +69,12 @@ export class PodLogin implements Authenticator {
   }
 }
 
-/**
- * Extracts the pod's namespace, name and uid from an ACL token's description. The login wrote them there, from the `meta` that `identify`
- * returned.
- */
-export function podOfToken(description: string): { namespace: string; name: string; uid: string } {
+/** Returns the pod of an ACL token, from the `meta` that `identify` returned. An earlier release stores that only in the description. */
+export function podOfToken({ loginMeta, description }: AclToken): { namespace: string; name: string; uid: string } {
+  if (loginMeta) {
+    const [namespace = '', name = ''] = loginMeta['pod']?.split('/') ?? []
+    return { namespace, name, uid: loginMeta['uid'] ?? '' }
+  }
   const [, namespace = '', name = '', uid = ''] = /\{"pod":"([^/"]+)\/([^"]+)","uid":"([^"]+)"\}/.exec(description) ?? []
   return { namespace, name, uid }
 }

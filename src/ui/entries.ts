@@ -1,6 +1,5 @@
 /** The fields of config entries that the forms know, and functions that describe them briefly. Forms copy all other fields unchanged. */
 import type { ServiceName } from '../mesh/explain/why-report.ts'
-import { expiryOf, hasExpired } from '../mesh/sharing/share-state.ts'
 import type { Entry } from '../wire/ui-views.ts'
 import { isSame } from './text.ts'
 
@@ -66,16 +65,6 @@ export function exportsOf(entry: Exports | null | undefined): ServiceName[] {
 /** Returns the caller of an intention source. `partition` is left unset if the source names `own`, the current partition. */
 export function callerOf({ Name, Peer = '', Partition }: Source, own: string): ServiceName {
   return { service: Name, peer: Peer, partition: Peer || !Partition || isSame(Partition, own) ? undefined : Partition }
-}
-
-/**
- * Returns the time at which a source's share expired, or undefined if it has not. The agent replaces an expired source with a denial whose
- * description contains that time.
- */
-export function expiredAt({ Action, Description = '', ExpiresAt = '' }: Source): string | undefined {
-  if (Date.parse(ExpiresAt) < Date.now()) return ExpiresAt
-  const source = { action: 'deny', description: Description } as const
-  return Action === 'deny' && hasExpired(source) ? expiryOf(source) : undefined
 }
 
 /** Describes an HTTP match, such as `GET /items*, x-user = a`. The text is empty if every request matches. */

@@ -1,4 +1,6 @@
 /** The agent words its errors and warnings for the command line. A form of the web UI shows them with its own fields in place of the flags. */
+import { commandLine } from '../lib/text/advice.ts'
+import { readCommandsHeader } from '../lib/text/commands-header.ts'
 
 const labels = new Map([
   ['--app', 'Address'],
@@ -13,21 +15,35 @@ const labels = new Map([
   ['--allow-origin', 'Web sites that may use it'],
 ])
 
-/**
- * Matches a whole command, which stays as it is, or a flag. A flag may follow "add:", and may have a placeholder in capitals, a file name,
- * or a value with a digit or a dot.
- */
-const commandOrFlag =
-  /"[^"\n]* --[^"\n]*"|`[^`]*`|: isthmus .*|^ *isthmus .*|(add: )?(?<!\S)(--[a-z-]+)(?: ([A-Z]{3,}\b|\S+\.pem\b)| (\S*[\d.]\S*\w))?/gm
+const withoutField = new Set(['--replace', '--renew', '--new-keys', '--protocol', '--all-peers'])
 
-export function withFieldNames(text: string): string {
+/** Matches a flag, which may have a placeholder in capitals, a file name, or a value with a digit or a dot. */
+const flagPattern = /(?<!\S)(--[a-z-]+)(?: (?:[A-Z]{3,}\b|\S+\.pem\b)| (\S*[\d.]\S*\w))?/g
+
+/** The agent's response to a request that it has refused, with the commands in its text. */
+export class Refusal extends Error {
+  readonly commands: string[][] | undefined
+
+  constructor(text: string, headers: Iterable<[string, string]>) {
+    super(text)
+    this.commands = readCommandsHeader(Object.fromEntries(headers))
+  }
+}
+
+/** Replaces the flags in a text. `commands` are the commands that the agent has listed for it, and stay as they are. */
+export function withFieldNames(text: string, commands: readonly string[][] = []): string {
+  const lines = commands.map(commandLine)
+  const isInCommand = (at: number) =>
+    lines.some(line => {
+      const start = text.lastIndexOf(line, at)
+      return start >= 0 && at < start + line.length
+    })
   const unmatched = new Set<string>()
-  const named = text.replace(commandOrFlag, (found, add: string | undefined, flag: string | undefined, _: string, value?: string) => {
-    const label = flag && labels.get(flag)
-    if (flag && !label) unmatched.add(flag)
-    if (!label) return found
-    if (value) return `${add ? 'enter ' : ''}${value} in "${label}"`
-    return `${add ? 'fill in ' : ''}"${label}"`
+  const named = text.replace(flagPattern, (found, flag: string, value: string | undefined, at: number) => {
+    if (isInCommand(at)) return found
+    if (withoutField.has(flag)) unmatched.add(flag)
+    const label = labels.get(flag)
+    return label ? `${value ? `${value} in ` : ''}"${label}"` : found
   })
   return unmatched.size === 0 ? named : `${named} (Only the isthmus command has ${[...unmatched].join(' and ')}.)`
 }

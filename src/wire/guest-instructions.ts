@@ -88,12 +88,14 @@ function sharesOf(service: string, { Name, Callers }: GuestView, all: readonly S
 }
 
 /** Returns the terms of a share, and a call that they allow. Only a GET is left uncommented, because partners run the text as a script. */
-function callLines(curl: string, url: string, { Caller, Access, Limits, ExpiresAt, Paths = [], Methods = [] }: ShareRow): string[] {
-  const terms = termsLine(
-    Access === 'all' ? 'all requests' : Access.replaceAll(/ if routed to [^;]+/g, ' on some routes'),
-    Limits && `${Limits} per instance`,
-    ExpiresAt,
-  )
+function callLines(
+  curl: string,
+  url: string,
+  { Caller, Access, PartnerAccess, Limits, ExpiresAt, Paths = [], Methods = [] }: ShareRow,
+): string[] {
+  // An earlier server sends no `PartnerAccess`, so the names of other services are removed from its text.
+  const access = PartnerAccess ?? Access.replaceAll(/ if routed to [^;]+/g, ' on some routes')
+  const terms = termsLine(access === 'all' ? 'all requests' : access, Limits && `${Limits} per instance`, ExpiresAt)
   const isGet = Methods.length === 0 || Methods.includes('GET')
   const call = `${isGet ? curl : `# ${curl} -X ${Methods[0]}`} ${shellWord(`${url}${Paths[0] ?? '/'}`)}`
   return [`#    Allowed for ${Caller}: ${terms}`, call].map(visible)

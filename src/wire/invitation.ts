@@ -33,6 +33,8 @@ export interface InviteResult {
   /** RFC 3339. */
   ExpiresAt: string
   Warnings: string[]
+  /** The words of the commands in `Warnings` (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
   /** The version of the inviting server. */
   Version?: string
   /** True if the partner's former keys are refused, so that it may have to replace them first. */

@@ -70,6 +70,8 @@ export interface ShareRow {
   State?: ShareState
   /** For display: `all`, `none`, `denied`, `expired at …`, or the requests that pass. */
   Access: string
+  /** `Access` without the names of other services, to show to the partner. Set if the access depends on the route. */
+  PartnerAccess?: string | undefined
   /** The other services to which the calls are routed or fail over. */
   Targets?: string[] | undefined
   /** True for an exported share whose routes let no call through. */
@@ -112,6 +114,7 @@ export interface ShareRow {
   Suspension?: { Text: string; Advice: string } | undefined
 }
 
+/** An earlier server sends no `State`, so its `Access` is read instead. */
 export function shareStateOf({ State, Suspension, Caller, Access }: ShareRow): ShareState {
   if (State) return State
   if (Suspension) return 'suspended'

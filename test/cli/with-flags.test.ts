@@ -41,12 +41,13 @@ await t.test('only the text of an earlier release is searched', async t => {
   t.equal(withFlags(text, agent), text, 'this release')
 })
 
-/** The commands in these files are in logs, or in texts that the CLI prints without flags. */
+/** The commands in these files are in logs, or in texts that the CLI prints without flags. No code searches for them. */
 const printedAsIs = `
-  agent/acl agent/apply/draft.ts agent/backup/backup.ts agent/ca agent/catalog agent/client agent/config agent/listeners agent/members
-  agent/notify agent/store agent/peering/warnings.ts agent/http/parameters.ts agent/http/endpoints/agent agent/http/endpoints/connect
-  agent/http/endpoints/operator/evict.ts agent/http/endpoints/peering/invitations.ts agent/http/endpoints/proxies api-client/default-agent.ts
-  mesh/access/unimport.ts mesh/catalog/registration.ts mesh/explain/entry-with-source.ts wire/invitation.ts wire/join-token.ts`
+  agent/acl/access-control.ts agent/acl/agent-token-check.ts agent/acl/denials.ts agent/apply/draft.ts agent/backup/backup.ts
+  agent/ca/root-keeper.ts agent/catalog/entries/bootstrap-entries.ts agent/catalog/history-writes.ts agent/client/link/joining.ts
+  agent/config agent/listeners agent/members agent/notify/message.ts agent/store agent/peering/warnings.ts agent/http/parameters.ts
+  agent/http/endpoints/agent/agent.ts agent/http/endpoints/connect/intentions.ts api-client/default-agent.ts mesh/catalog/registration.ts
+  mesh/explain/entry-with-source.ts wire/invitation.ts wire/join-token.ts`
 const advising = [
   ...['agent', 'api-client', 'cli/commands/check', 'kubernetes/adoption', 'lib', 'mesh', 'wire'].map(path => `src/${path}`),
   ...printedAsIs.match(/\S+/g)!.map(path => `:!src/${path}`),

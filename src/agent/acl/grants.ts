@@ -2,12 +2,13 @@
  * Validates what tokens and roles grant (links to policies and roles, identities, templated policies), and converts it to the stored form.
  */
 import { createHash } from 'node:crypto'
+import type { AdviceText } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { isIdentityName } from '../../mesh/acl/names.ts'
 import type { AclLink, Grants, NodeIdentity, ServiceIdentity } from '../../mesh/acl/records.ts'
 import { templateProblem } from '../../mesh/acl/templates.ts'
 
-export function invalid(message: string): MeshError {
+export function invalid(message: AdviceText): MeshError {
   return new MeshError('invalid', message)
 }
 

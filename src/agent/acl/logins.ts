@@ -201,6 +201,7 @@ export class Logins {
     const request = AclToken.parse({
       ...grants,
       description: `token created via login${about}`,
+      loginMeta: identity.meta,
       local: method.tokenLocality !== 'global',
       expirationTtlMs: method.maxTokenTtlMs,
     })

@@ -3,6 +3,7 @@
  * ends the blocking queries and streams that use the token. Errors name the accessor and never the secret.
  */
 import { randomUUID } from 'node:crypto'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { formatDuration } from '../../lib/duration.ts'
 import { messageOf, MeshError } from '../../lib/errors.ts'
@@ -11,10 +12,9 @@ import type { Logger } from '../../lib/log.ts'
 import { whenDue } from '../../lib/time/validity.ts'
 import { anonymousAccessorId } from '../../mesh/acl/authorizer.ts'
 import { reservedIds } from '../../mesh/acl/builtin-policies.ts'
-import { updatedDescription } from '../../mesh/acl/enrolled-tokens.ts'
+import { updatedDescription, joinedHostOf } from '../../mesh/acl/enrolled-tokens.ts'
 import { isReservedId, isUuid } from '../../mesh/acl/names.ts'
 import type { AclToken } from '../../mesh/acl/records.ts'
-import { joinedHostOf } from '../../mesh/catalog/single-host.ts'
 import { actingAs } from '../lib/actor.ts'
 import { commit, putRecord, unchanged, type Proposal } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
@@ -143,6 +143,7 @@ export class Tokens {
     if (login === undefined && request.authMethod) throw invalid('AuthMethod field is disallowed outside of login')
     const now = clock.nowMs()
     const expirationTime = expiryOf(request, now)
+    const { loginMeta, joinTokenId, joinedHost } = request
     return this.#write(
       () => ({
         ...this.#content(request),
@@ -150,6 +151,9 @@ export class Tokens {
         secretId: request.secretId || randomUUID(),
         createTime: new Date(now).toISOString(),
         ...(login !== undefined && { authMethod: login }),
+        ...(loginMeta && { loginMeta }),
+        ...(joinTokenId && { joinTokenId }),
+        ...(joinedHost && { joinedHost }),
         ...(expirationTime !== undefined && { expirationTime }),
       }),
       login,
@@ -168,13 +172,13 @@ export class Tokens {
       if (request.secretId !== '' && request.secretId !== current.secretId) throw invalid("Changing a token's SecretID is not permitted")
       if (request.local !== current.local) throw invalid(`Cannot toggle local mode of ${accessorId}`)
       if (request.authMethod && request.authMethod !== current.authMethod) throw invalid(`Cannot change AuthMethod of ${accessorId}`)
-      const host = joinedHostOf(current.description)
+      const host = joinedHostOf(current)
       if (host && request.description !== current.description)
-        throw invalid(`Cannot change the description of ${accessorId}, because "isthmus evict ${host}" finds the token by it`)
+        throw invalid(advised`Cannot change the description of ${accessorId}, because "${isthmus`evict ${host}`}" finds the token by it`)
       const { expirationTime } = request
       const sameEnd = !expirationTime || Date.parse(expirationTime) === Date.parse(current.expirationTime ?? '')
       if (request.expirationTtlMs || !sameEnd) throw invalid(`Cannot change expiration time of ${accessorId}`)
-      return { ...current, ...this.#content(request), description: updatedDescription(current.description, request.description) }
+      return { ...current, ...this.#content(request), description: updatedDescription(current, request.description) }
     })
   }
 
@@ -182,7 +186,9 @@ export class Tokens {
     const token = this.read(accessorId).value
     if (!token) throw new MeshError('permission-denied', 'token does not exist: ACL not found')
     if (token.authMethod) throw invalid('Cannot clone a token created from an auth method')
-    return this.create({ ...token, accessorId: '', secretId: '', description: description || token.description })
+    // A clone with a description of its own is not evicted with the original.
+    const own = description && { description, joinTokenId: undefined, joinedHost: undefined }
+    return this.create({ ...token, accessorId: '', secretId: '', ...own })
   }
 
   /** Returns the tokens that are recorded as expired before their time: the clock was ahead then, or is behind now. */

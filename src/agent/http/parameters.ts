@@ -43,6 +43,7 @@ export const parameters = {
   id: { what: "a server's id", schema: text },
   index: { what: 'X-Consul-Index of the last response: wait until it increases', schema: index },
   'k8s-namespace': { what: 'only services of this Kubernetes namespace', schema: text },
+  'joined-host': { what: 'the joined host whose eviction deletes the token', schema: text },
   'key-proof': { what: 'proof that the caller has the cluster key, as "isthmus snapshot restore" makes it', schema: text },
   keys: { what: 'return only the names of keys', schema: flag },
   kind: { what: 'the kind of the service or record', schema: text },

@@ -1,4 +1,5 @@
 /** The list of members that operators see, and `force-leave` for nodes that do not come back. */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { Gauge, type Registry } from '../../lib/metrics.ts'
@@ -74,7 +75,10 @@ export class Roster {
     }
     if (connected && prune && !byId && found.length === 1) {
       const { name, id } = connected
-      throw new MeshError('invalid', `the node ${name} is connected; to remove it anyway, give its id: isthmus force-leave --prune ${id}`)
+      throw new MeshError(
+        'invalid',
+        advised`the node ${name} is connected; to remove it anyway, give its id: ${isthmus`force-leave --prune ${id}`}`,
+      )
     }
     for (const member of found) {
       const { id, name, state } = member

@@ -117,6 +117,7 @@ function effectiveColumns(access: NameAccess, view: SharingView): Partial<ShareR
     Caller: access.caller.name,
     State: stateOf(access),
     Access: passingText(access, view.mayRead),
+    ...(access.isOpen && !access.exact && { PartnerAccess: passingText(access, view.mayRead, true) }),
     ExpiresAt: access.expiresAt ?? '',
     Limits: quotaText(access.limits),
     ...(unenforcedNotes(access, view).length > 0 && { IsUnenforced: true }),

@@ -33,10 +33,16 @@ export function endedShare(
   peer: string,
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
-): { protocol: string; text: string } | undefined {
+): ({ protocol: string } & ShareEnd) | undefined {
   const peering = builder.read(tables.peering(peer))
   const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, callerOf(proxy)) : undefined
-  return ended && { protocol: ended.protocol, text: `${endText(ended, peer)}; ${endAdvice(ended, peer)}` }
+  return ended && { protocol: ended.protocol, ...shareEndOf(endText(ended, peer), endAdvice(ended, peer)) }
+}
+
+type ShareEnd = ReturnType<typeof shareEndOf>
+
+export function shareEndOf(cause: string, next: string) {
+  return { shareEnd: `${cause}; ${next}`, shareEndParts: { cause, next } }
 }
 
 export function consentOf(proxy: NodeService, builder: SnapshotBuilder, { tables }: SnapshotContext): Pick<Self, 'imports'> {

@@ -1,4 +1,5 @@
 /** The parts of a snapshot that only the ports of `import --listen` and the names of `up --dns` have. */
+import { shareEndOf } from './consent.ts'
 import { importedHosts, importedOrigins } from '../../mesh/authorization/imports.ts'
 import { allowedOrigins } from '../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../mesh/catalog/service.ts'
@@ -33,6 +34,6 @@ export function heldTarget(upstream: Upstream, builder: SnapshotBuilder, context
   const { destinationName: service, destinationPeer: peer = '', config } = upstream
   if (config?.[holdPortKey] !== true) return undefined
   const protocol = protocolIn(builder.read(context.tables.peering(peer))?.terms, service)
-  const shareEnd = `${peer} does not share it with this cluster; ask the operator of ${peer}`
-  return { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '', shareEnd }
+  const shareEnd = shareEndOf(`${peer} does not share it with this cluster`, `ask the operator of ${peer}`)
+  return { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '', ...shareEnd }
 }

@@ -57,7 +57,7 @@ export function addSubscribedNames(
     const address = name.partition === undefined ? part.read(tables.virtualIp(name.service, name.peer)) : undefined
     const refusal = refusalOf(name, address !== undefined, part, context)
     const ended = refusal?.refusal && name.peer !== '' && endedShare(instance.service, name.service, name.peer, part, context)
-    if (ended) return refused('unexported', `${refusal.refusal!.text}: ${ended.text}`)
+    if (ended) return refused('unexported', `${refusal.refusal!.text}: ${ended.shareEnd}`)
     if (refusal) return refusal
     const upstream = given ?? upstreamTo(name, part, context)
     add(upstream, part)

@@ -100,7 +100,7 @@ export function peerProtocol(service: string, peer: string, tables: SnapshotTabl
 
 export type PeerTarget = Pick<
   UpstreamResource,
-  'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller' | 'shareEnd' | 'outage'
+  'service' | 'peer' | 'protocol' | 'sni' | 'spiffeIds' | 'endpoints' | 'refusedCaller' | 'shareEnd' | 'shareEndParts' | 'outage'
 >
 
 /**
@@ -120,7 +120,7 @@ export function peerTarget(
   // Add the roots even while the peer sends no gateway, so that the proxy lets in-flight calls finish.
   if (!rootsOfPeer(peer, builder, context)) return undefined
   const ended = endedShare(dialled.proxy, service, peer, builder, context)
-  const shareEnd = ended && { shareEnd: ended.text }
+  const shareEnd = ended && { shareEnd: ended.shareEnd, shareEndParts: ended.shareEndParts }
   // If the peer has stopped sharing the service, the listener stays open, so that a call gets the reason for its failure.
   if (meta === undefined && ended) return { service, peer, protocol: ended.protocol, sni: '', spiffeIds: [], endpoints: '', ...shareEnd }
   if (meta === undefined) return downTarget(service, peer, dialled.proxy, builder, context)

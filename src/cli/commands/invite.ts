@@ -1,5 +1,7 @@
 /** `isthmus invite` and `isthmus accept`: peer two clusters with an invitation (wire/invitation.ts). */
 import type { Command } from 'commander'
+import { withCommands } from '../../lib/text/advice.ts'
+import { withFlags } from '../with-flags.ts'
 import { apiPath } from '../../api-client/api-path.ts'
 import type { AgentClient } from '../../api-client/client.ts'
 import { doing, hasReason, responseOf, statusOf } from '../../api-client/errors.ts'
@@ -46,7 +48,10 @@ export function registerInvite(program: Command, context: CliContext): void {
         context,
         `This invitation is a secret. It works once, until ${made.ExpiresAt}.\nSave it as a file, and run:\n${use}\n${firewallText(made.Invitation)}\n${made.Invitation}`,
       )
-      printNotes(context, made.Warnings)
+      printNotes(
+        context,
+        made.Warnings.map(each => withFlags(withCommands(each, made.Commands), call)),
+      )
       context.stderr.write(
         `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\n${isAgain ? 'Its first lines have the commands for a host that runs already.\n' : ''}Next: ${isAgain ? `isthmus status ${name}` : shareStep(name, made.Version)}${call.sameAgent}\n`,
       )

@@ -42,7 +42,7 @@ function indexTokens({ parts: { tables, acl }, closing }: Scope): (uid: string) 
   const byOwner = new Map<string, string[]>()
   const update = (accessorId: string) => {
     const token = acl.tokens.read(accessorId).value
-    const uid = owners.get(accessorId) ?? (token?.authMethod === authMethod ? podOfToken(token.description).uid : undefined)
+    const uid = owners.get(accessorId) ?? (token?.authMethod === authMethod ? podOfToken(token).uid : undefined)
     if (uid === undefined) return
     const all = [...(byOwner.get(uid) ?? []).filter(each => each !== accessorId), ...(token ? [accessorId] : [])]
     if (all.length > 0) byOwner.set(uid, all)
@@ -66,7 +66,7 @@ async function collect(scope: Scope, accessorIds: readonly string[], nodes: read
   const { tables, catalog, acl, lostProxies } = scope.parts
   for (const accessorId of accessorIds) {
     const token = acl.tokens.read(accessorId).value
-    if (token && !(await isMember(scope, podOfToken(token.description)))) await acl.tokens.delete(accessorId)
+    if (token && !(await isMember(scope, podOfToken(token)))) await acl.tokens.delete(accessorId)
   }
   for (const node of nodes) {
     const stored = tables.nodeServices(node).value

@@ -66,7 +66,11 @@ export function entryOf(kind: ConfigEntryKind, resource: CustomResource, partiti
     spec['services'] = spec['services'].filter(each => !hasNoConsumers(each))
   const parsed = parseConfigEntry({ ...spec, kind, ...(kind !== 'mesh' && { name: entryName(kind, resource, partition) }) }, partition)
   if (parsed.ok) return parsed.value
-  const hint = /namespaces are/i.test(parsed.text) ? '; remove the field, because a service name belongs to one Kubernetes namespace' : ''
+  const keys = parsed.issues.map(each => each.unknownKey?.toLowerCase())
+  const hint =
+    !keys.includes(undefined) && keys.some(key => key!.endsWith('namespace'))
+      ? '; remove the field, because a service name belongs to one Kubernetes namespace'
+      : ''
   throw new MeshError('invalid', parsed.text + hint)
 }
 

@@ -33,8 +33,8 @@ export function ruleText({ requests, source }: Access): string {
   return jwt ? `${text}, and all without a JWT` : text
 }
 
-/** Describes the requests to a name that pass. */
-export function passingText({ own, routes, isOpen, exact }: NameAccess, mayRead: MayRead): string {
+/** Describes the requests to a name that pass. A text for the partner leaves out the targets of routes. */
+export function passingText({ own, routes, isOpen, exact }: NameAccess, mayRead: MayRead, isForPartner = false): string {
   if (!routes.every(({ target }) => target === '' || mayRead(target))) return 'depends on intentions that this token cannot read'
   if (!isOpen) return own.requests === 'none' ? ruleText(own) : 'none'
   if (exact) return ruleText(exact)
@@ -42,7 +42,7 @@ export function passingText({ own, routes, isOpen, exact }: NameAccess, mayRead:
     .filter(each => each.isOpen)
     .map(({ target, restricting, atTarget, editsRequests }) => {
       const limits = restricting.map(each => `${ruleText(each)}${each === atTarget && editsRequests ? ' after rewriting' : ''}`)
-      return `${limits.join(' within ') || 'all'} if routed to ${target}`
+      return `${limits.join(' within ') || 'all'} ${isForPartner ? 'on some routes' : `if routed to ${target}`}`
     })
   return [...new Set(texts)].join('; ')
 }

@@ -2,6 +2,7 @@
  * Computes the imported-services entries after a withdrawal. It never deletes an entry, because without one, every local service may call
  * the peer. The agent stores the result (agent/sharing/unimport.ts); so does the command if the agent runs an earlier release.
  */
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { importListsOf, mayImport } from '../authorization/imports.ts'
 import { hostService } from '../catalog/single-host.ts'
@@ -81,8 +82,7 @@ export function demandListed(entries: readonly ImportedServices[], withdrawal: W
   if (!entry && covering.length === 0 && !withdrawal.closesPeer)
     throw new MeshError(
       'bad-request',
-      `${peer} has no imports, so nothing was withdrawn: without an entry for it or for *, every local service may call it. ` +
-        'To allow only some: isthmus import SERVICE@PEER --for SERVICE. To allow none: isthmus unimport --peer PEER',
+      advised`${peer} has no imports, so nothing was withdrawn: without an entry for it or for *, every local service may call it. To allow only some: ${isthmus`import SERVICE@PEER --for SERVICE`}. To allow none: ${isthmus`unimport --peer PEER`}`,
     )
   const chosen = [...own, ...covering]
   const listedServices = [...known.ports(withdrawal), ...chosen.map(item => item.name)]
@@ -95,7 +95,7 @@ export function demandListed(entries: readonly ImportedServices[], withdrawal: W
   if (missing)
     throw new MeshError(
       'bad-request',
-      `The imports of ${peer} list no ${missing}, so nothing was withdrawn there, and a wildcard may still allow it; "isthmus import" lists them`,
+      advised`The imports of ${peer} list no ${missing}, so nothing was withdrawn there, and a wildcard may still allow it; "${isthmus`import`}" lists them`,
     )
 }
 

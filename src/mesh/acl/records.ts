@@ -47,6 +47,11 @@ export const AclToken = z.object({
   local: z.boolean().default(false),
   /** The auth method of the login that created the token. */
   authMethod: z.string().optional(),
+  /** What the auth method has verified about the client, such as its pod. */
+  loginMeta: z.record(z.string(), z.string()).optional().meta({ internal: true }),
+  /** The join token with which the token was enrolled, and the joined host that it belongs to. Read them with enrolled-tokens.ts. */
+  joinTokenId: z.string().optional().meta({ internal: true }),
+  joinedHost: z.string().optional().meta({ internal: true }),
   /** Time at which the token expires, in RFC 3339. */
   expirationTime: z.string().optional(),
   /** Set in requests only; it is converted to `expirationTime`. */

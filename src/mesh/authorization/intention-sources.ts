@@ -54,7 +54,7 @@ function settingsOf(entry: ServiceIntentions): EntrySettings {
 }
 
 function sourceOf(stored: StoredSource, entry: EntrySettings): Source {
-  const { partition, beforeExpiry: _terms, isRevoked: _mark, viaGroup: _group, ...source } = stored
+  const { partition, beforeExpiry: _terms, isRevoked: _mark, isAlsoDenied: _denied, viaGroup: _group, ...source } = stored
   return {
     ...source,
     ...(partition && { peer: names.partitionSource(partition) }),

@@ -40,6 +40,8 @@ export interface PermissionMatch {
   why: string
   /** Set if `why` names a header. */
   isOfHeader?: boolean
+  /** Set if `why` is a problem with the token. */
+  isOfToken?: boolean
 }
 
 export class Permissions {
@@ -89,7 +91,8 @@ export class Permissions {
       const form = formNames.find(name => mismatch(each, facts, pathText(path[name]), name, path[name]) === 0)
       if (form === undefined) {
         const lenient = formNames.some(name => refusesLeniently(each, facts, pathText(path[name]), name, path[name], tokens))
-        if (lenient) return { permission, allow, matches: !allow, why: (allow && unmetRequirement(jwt!, tokens)) || lenientReading }
+        const lacking = lenient && allow && unmetRequirement(jwt!, tokens)
+        if (lenient) return { permission, allow, matches: !allow, why: lacking || lenientReading, ...(lacking && { isOfToken: true }) }
         const part = mismatch(each, facts, pathText(path.raw), 'raw', path.raw)
         return {
           permission,
@@ -101,7 +104,7 @@ export class Permissions {
       }
       const unmet = jwt === undefined ? undefined : unmetRequirement(jwt, tokens)
       const read = form === 'raw' ? '' : `the path, ${form}, is ${path[form]}`
-      return { permission, allow, matches: unmet === undefined, why: unmet ?? read }
+      return { permission, allow, matches: unmet === undefined, why: unmet ?? read, ...(unmet && { isOfToken: true }) }
     })
   }
 

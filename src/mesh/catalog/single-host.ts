@@ -32,16 +32,6 @@ export function isHostOfUp(nodeMeta: Readonly<Record<string, string>> | null | u
   return nodeMeta?.[sidecarsTokenMeta] !== undefined
 }
 
-/** The description of a token that `isthmus up` creates. On a joined host it names the node, so that an eviction finds the token. */
-export function hostTokenDescription(user: string, joinedNode: string | undefined): string {
-  return `${user} of "isthmus up"${joinedNode ? ` on ${joinedNode}` : ''}`
-}
-
-/** Returns the node of the joined host to which a token with this description belongs. */
-export function joinedHostOf(description: string): string | undefined {
-  return / of "isthmus up" on (\S+)$/.exec(description)?.[1]
-}
-
 /** Keys in a mesh gateway's `Config`: where it listens for peers, instead of the WAN address and port that it advertises. */
 export const wanBindKey = 'isthmus_wan_bind_address'
 export const wanBindPortKey = 'isthmus_wan_bind_port'

@@ -2,6 +2,7 @@
  * Lets an Envoy authorize a path in the same forms as match/path.ts, without changing the path that the app gets. A Lua script computes the
  * forms, and runs only for a path whose forms may differ.
  */
+import { refusalHeader } from '../records/refusal-header.ts'
 
 /** Printable ASCII without escapes, backslashes, parameters, empty segments, or segments that begin with a dot. */
 export const plainPath = String.raw`(?:/[!"$&-\-0-:<-\[\]-~][!"$&-.0-:<-\[\]-~]*)*/?`
@@ -58,7 +59,7 @@ function envoy_on_request(request)
   local raw = request:headers():get(':path'):match('^[^?]*')
   local decoded, normalised = forms_of(raw)
   local bare = forms_of((raw:gsub(';[^/]*', '')))
-  if not (decoded and bare) then request:respond({ [':status'] = '400' }, 'malformed request path') end
+  if not (decoded and bare) then request:respond({ [':status'] = '400', ['${refusalHeader}'] = 'reason=malformed-path' }, 'malformed request path') end
   local metadata = request:streamInfo():dynamicMetadata()
   for form, path in pairs({ raw = raw, normalised = normalised, decoded = decoded, bare = bare }) do
     metadata:set('${pathMetadata}', form, text_of(path))

@@ -7,8 +7,8 @@ import type { WhyStep } from './why-report.ts'
 import { provenanceOf, type WhyScene } from './why-scene.ts'
 
 /** Returns the failed step for a target that its peer no longer exports. */
-export function endedStep({ resource: { service, peer, shareEnd = '' } }: UpstreamPlan): WhyStep {
-  const [cause, next] = shareEnd.split('; ')
+export function endedStep({ resource: { service, peer, shareEndParts } }: UpstreamPlan): WhyStep {
+  const { cause, next } = shareEndParts!
   return {
     step: 'import',
     state: 'failed',

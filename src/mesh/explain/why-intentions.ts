@@ -228,7 +228,7 @@ function describeDecision(
     }
   }
   if (decision.unproven) {
-    const lacking = view?.unmet ?? view?.permissions.find(({ matches, why }) => !matches && why.startsWith('jwt-provider/'))?.why ?? ''
+    const lacking = view?.unmet ?? view?.permissions.find(each => each.isOfToken)?.why ?? ''
     return {
       text: `${decision.rule} requires a token: ${lacking}`,
       next: 'send a valid token of that provider, or change the JWT requirement in the entry',

@@ -1,6 +1,6 @@
 /**
- * Reads the state of a share from its intention source. Servers record an expiry in the source's description, which earlier releases read
- * too. No other file interprets that text, and only the exact form that servers write counts.
+ * Reads the state of a share from its intention source. Servers record an expiry in stored fields and in the source's description, because
+ * earlier releases write and read only that text. No other file interprets it, and only the exact form that servers write counts.
  */
 import type { IntentionSource } from '../config/intention-entry.ts'
 
@@ -11,13 +11,16 @@ export type ShareState = 'active' | 'expired' | 'denied' | 'audited' | 'export-o
 export type StoredSource = IntentionSource & {
   /** The former terms, on the denial that has replaced an expired source. */
   beforeExpiry?: (Pick<IntentionSource, 'action' | 'permissions' | 'description'> & { members?: string[] }) | undefined
+  /** On that denial: when the source expired, in RFC 3339, and whether the operator has denied the caller too. */
+  expiredAt?: string | undefined
+  isAlsoDenied?: boolean | undefined
   /** Marks a denial that `unshare` has written. Audit mode does not apply to it. */
   isRevoked?: boolean | undefined
   /** The sameness group that the source is derived from (group-expansion.ts). Such a source is never stored. */
   viaGroup?: string | undefined
 }
 
-type Described = Pick<IntentionSource, 'action' | 'description'>
+type Described = Pick<StoredSource, 'action' | 'description' | 'expiredAt' | 'isAlsoDenied'>
 
 const expiredForm = /^expired at (\d{4}-\d\d-\d\dT\S+) \((.*)\)$/s
 
@@ -25,35 +28,41 @@ export function expiredDescription(at: string, terms: string): string {
   return `expired at ${at} (${terms})`
 }
 
-function recordedExpiry({ action, description = '' }: Described): { at: string; terms: string } | undefined {
+/** Reads an expiry without the stored fields: one that an earlier release has recorded, or a copy in the form of Consul's API. */
+function earlierExpiry({ action, description = '' }: Described): { at: string; terms: string } | undefined {
   const [, at, terms = ''] = (action === 'deny' && expiredForm.exec(description)) || []
   return at === undefined || Number.isNaN(Date.parse(at)) ? undefined : { at, terms }
 }
 
+function expiredAtOf(source: Described): string | undefined {
+  return source.action === 'deny' ? (source.expiredAt ?? earlierExpiry(source)?.at) : undefined
+}
+
 /** True once a server has recorded the expiry. */
 export function hasExpired(source: Described): boolean {
-  return recordedExpiry(source) !== undefined
+  return expiredAtOf(source) !== undefined
 }
 
 /** Returns when the source expires, or when it expired, in RFC 3339. */
 export function expiryOf(source: Described & Pick<IntentionSource, 'expiresAt'>): string | undefined {
-  return recordedExpiry(source)?.at ?? source.expiresAt
+  return expiredAtOf(source) ?? source.expiresAt
 }
 
-/** True for an expired source that had allowed all requests. Other terms are abridged in the description, and cannot be read back. */
+/** True for an expired source of an earlier release, without `beforeExpiry`, that had allowed all requests. Other terms are abridged. */
 export function hadAllowedAll(source: Described): boolean {
-  return recordedExpiry(source)?.terms.split(';')[0] === 'all'
+  return earlierExpiry(source)?.terms.split(';')[0] === 'all'
 }
 
-/** True for an expired source that the operator has also denied. */
+/** True for an expired source that the operator has also denied. A server of an earlier release adds that only to the description. */
 export function wasDenied(source: Described): boolean {
-  return recordedExpiry(source)?.terms.startsWith('denied') === true
+  return hasExpired(source) && (source.isAlsoDenied ?? earlierExpiry(source)?.terms.startsWith('denied') === true)
 }
 
 /** Records the operator's denial of an expired source, so that `unshare` does not remove it. */
-export function withDenial(expired: IntentionSource): IntentionSource {
-  const { at, terms } = recordedExpiry(expired)!
-  return wasDenied(expired) ? expired : { ...expired, description: expiredDescription(at, `denied; ${terms}`) }
+export function withDenial(expired: StoredSource): StoredSource {
+  if (wasDenied(expired)) return expired
+  // Earlier releases look for the word at the beginning of the terms.
+  return { ...expired, isAlsoDenied: true, description: expired.description!.replace('(', '(denied; ') }
 }
 
 export function isRevocation({ action, isRevoked }: StoredSource): boolean {
@@ -63,6 +72,7 @@ export function isRevocation({ action, isRevoked }: StoredSource): boolean {
 /** Restores the fields that the API does not show, if `source` is a copy of `stored` that a client has written back. */
 export function withStoredTerms(source: IntentionSource, stored: StoredSource | undefined): StoredSource {
   if (stored && isRevocation(stored) && source.action === 'deny') return { ...source, isRevoked: true }
-  const isCopy = stored?.beforeExpiry && hasExpired(source) && source.description === stored.description
-  return isCopy ? { ...source, beforeExpiry: stored.beforeExpiry } : source
+  if (!stored?.beforeExpiry || source.action !== 'deny' || source.description !== stored.description) return source
+  const { beforeExpiry, expiredAt, isAlsoDenied } = stored
+  return { ...source, beforeExpiry, ...(expiredAt && { expiredAt }), ...(isAlsoDenied && { isAlsoDenied }) }
 }

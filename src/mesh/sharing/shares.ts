@@ -173,7 +173,13 @@ export function deniedIfExpired(source: IntentionSource, nowMs: number, members:
     limits,
     description: expiredDescription(expiresAt!, terms),
   })
-  return { ...denial, beforeExpiry: { action, permissions, description, ...(members.length > 0 && { members }) } }
+  const isAlsoDenied = action === 'deny' && !permissions?.length
+  return {
+    ...denial,
+    expiredAt: expiresAt,
+    ...(isAlsoDenied && { isAlsoDenied }),
+    beforeExpiry: { action, permissions, description, ...(members.length > 0 && { members }) },
+  }
 }
 
 export function pathText({ pathExact, pathPrefix, pathRegex }: NonNullable<Permission['http']>): string | undefined {

@@ -215,6 +215,8 @@ export type Roots = z.infer<typeof Roots>
 export const Intentions = z.object({
   sources: z.array(
     IntentionSource.extend({
+      /** Set on the denial that has replaced an expired source (mesh/sharing/share-state.ts). */
+      expiredAt: z.string().optional(),
       destination: z.string(),
       /** Required of every caller that the source matches. */
       jwt: JwtRequirement.optional(),
@@ -264,6 +266,8 @@ export const UpstreamResource = z.object({
    * stale. If `spiffeIds` is empty, the export has ended too.
    */
   shareEnd: z.string().optional(),
+  /** The two parts of `shareEnd`, which `why` shows separately. */
+  shareEndParts: z.object({ cause: z.string(), next: z.string() }).optional(),
   /** Set while the peer exports the service, but offers no address for it. `expiresAt` is the expiry of the caller's share. */
   outage: z.object({ expiresAt: z.string().optional() }).optional(),
   /** True for a shared app and for an imported port: by default, a response may take `longWaitMs` to begin. */

@@ -77,5 +77,13 @@ function byHostClock(source: Source, hostLeadMs: number): Source {
 
 function denial(source: Source): Source {
   const description = expiredDescription(source.expiresAt!, '')
-  return { ...source, description, action: 'deny', permissions: undefined, audit: undefined, expiresAt: undefined }
+  return {
+    ...source,
+    description,
+    expiredAt: source.expiresAt,
+    action: 'deny',
+    permissions: undefined,
+    audit: undefined,
+    expiresAt: undefined,
+  }
 }

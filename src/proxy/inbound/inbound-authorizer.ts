@@ -6,6 +6,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
+import { refusalFields } from '../../mesh/records/refusal-header.ts'
 import { forwardedUri, isOwnGateway, toldOf, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'
 import { partnerHeader } from '../../mesh/config/header-names.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
@@ -49,7 +50,13 @@ export interface RequestAuthorization {
   record?: RequestRecord
 }
 
-export const malformedPath: Refused = { ok: false, status: 400, body: 'malformed request path', reason: 'malformed-path' }
+export const malformedPath: Refused = {
+  ok: false,
+  status: 400,
+  body: 'malformed request path',
+  reason: 'malformed-path',
+  headers: refusalFields({ reason: 'malformed-path' }),
+}
 /** A gateway may apply a new route before its target knows the calling peer. Such requests wait for `limitMs`, at most once in `everyMs`. */
 export const planWait = { limitMs: 1000, pollMs: 50, everyMs: 10_000 }
 const refusals = new WeakMap<Decision, Refused>()
@@ -57,8 +64,10 @@ const refusals = new WeakMap<Decision, Refused>()
 function refusalOf(decision: Decision): Refused {
   let refusal = refusals.get(decision)
   if (refusal === undefined) {
-    const rule = toldOf(decision)
-    refusals.set(decision, (refusal = rule === undefined ? denied : { ...denied, headers: [denyHeader, rule] }))
+    const { reason, rule, permission, unproven } = decision
+    const text = toldOf(decision)
+    const fields = refusalFields(reason === 'default' ? { reason } : { reason: 'intention', rule, permission, unproven })
+    refusals.set(decision, (refusal = text === undefined ? denied : { ...denied, headers: [denyHeader, text, ...fields] }))
   }
   return refusal
 }

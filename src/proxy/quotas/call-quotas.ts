@@ -3,6 +3,7 @@
  * connections to the app.
  */
 import { Socket } from 'node:net'
+import { refusalFields } from '../../mesh/records/refusal-header.ts'
 import type { Principal } from '../../mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { FairShare, reservedPart } from '../../mesh/balance/fair-share.ts'
@@ -217,7 +218,13 @@ function overQuota(limit: Counted, waitMs: number): Refused {
     const body = `over the limit of this ${limit.scope}: ${quotaText(limit.quota)}`
     limit.refusal = {
       seconds,
-      response: { ok: false, status: 429, body, reason: 'rate-limited', headers: ['retry-after', String(seconds)] },
+      response: {
+        ok: false,
+        status: 429,
+        body,
+        reason: 'rate-limited',
+        headers: ['retry-after', String(seconds), ...refusalFields({ reason: 'rate-limited' })],
+      },
     }
   }
   return limit.refusal.response

@@ -2,6 +2,7 @@
  * Converts a request record to `CallFacts`, using the vocabulary of `isthmus why`. Requests with the same route and outcome get the same
  * object, so that their log text is built only once.
  */
+import { readRefusal, refusalFields, refusalHeader } from '../../mesh/records/refusal-header.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
@@ -80,22 +81,32 @@ function protocolOf({ head }: RequestRecord): string {
 }
 
 /**
- * Returns the rule that the destination's sidecar named when it denied the request, or undefined if it did not deny the request. A sidecar
- * of a peer or another partition names no rule. Its denial is recognized by the form of the response, and yields an empty string.
+ * Returns the refusal header with which the destination's sidecar denied the request, or undefined if it did not deny the request. A sidecar
+ * of a peer or another partition names no rule. Its denial is recognized by the form of Envoy's response, and yields an empty string.
  */
 function toldDenial(record: RequestRecord): string | undefined {
   if (record.connection.door === 'inbound') return undefined
   const header = (name: string) => record.responseHeader(name)
   const isText = header('content-type') === 'text/plain' && header('content-length') === String(denied.body.length)
-  return header(denyHeader) ?? (isText || header('grpc-message')?.replaceAll('%20', ' ') === denied.body ? '' : undefined)
+  return (
+    header(refusalHeader) ??
+    earlierDenial(header(denyHeader)) ??
+    (isText || header('grpc-message')?.replaceAll('%20', ' ') === denied.body ? '' : undefined)
+  )
 }
 
-/** Parses the value of the deny header, which `toldOf` in mesh/authorization/authorize.ts writes. */
-function toldDecision(told: string): Decision {
-  if (told.startsWith('no intention')) return { allow: false, reason: 'default', rule: '' }
-  const [rule = '', more = ''] = told.slice(0, 512).split(', ')
+/** A sidecar of an earlier release sends only the deny header. This converts its words to the value of the refusal header. */
+function earlierDenial(text: string | undefined): string | undefined {
+  if (text === undefined) return undefined
+  if (text.startsWith('no intention')) return refusalFields({ reason: 'default' })[1]
+  const [rule = '', more = ''] = text.slice(0, 512).split(', ')
   const permission = /^permission (\d+)$/.exec(more)?.[1]
-  return { allow: false, reason: 'intention', rule, ...(permission ? { permission: Number(permission) } : { unproven: more !== '' }) }
+  return refusalFields({ reason: 'intention', rule, ...(permission ? { permission: Number(permission) } : { unproven: more !== '' }) })[1]
+}
+
+function toldDecision(told: string): Decision {
+  const { reason, ...fields } = readRefusal(told)
+  return reason === 'default' ? { allow: false, reason, rule: '' } : { allow: false, reason: 'intention', ...fields }
 }
 
 function describe(record: RequestRecord, plan: Plan, told: string | undefined): CallFacts {

@@ -1,12 +1,13 @@
 /** Creates, edits and deletes one intention: one source of a service-intentions entry. The other sources stay as they are stored. */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import { callerOf, expiredAt, type Intentions, type Jwt, type Source } from '../entries.ts'
+import { callerOf, type Intentions, type Jwt, type Source } from '../entries.ts'
 import { conflict, readEntry } from '../live/api.ts'
 import { useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
 import { Choice, Field, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
+import { useExpiredAt } from '../parts/partner.tsx'
 import { Notice } from '../parts/status.tsx'
 import { date, isSame } from '../text.ts'
 import { ChangeForm, toHttp, type Change } from './change.tsx'
@@ -36,6 +37,7 @@ export function editIntention({ service, peer, partition }: ServiceName, destina
 function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: Source; to: string }) {
   const own = useOwnPartition()
   const stored = sourceIn(entry, named, own)
+  const expiredAt = useExpiredAt(to, stored)
   const [source, setSource] = useState(stored ?? named)
   const [destination, setDestination] = useState(to)
   const [action, setAction] = useState(stored?.Permissions?.length ? 'permissions' : (stored?.Action ?? 'allow'))
@@ -88,9 +90,9 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
       notes={notes}
       remove={stored && (async () => [await replaceBy([])])}
     >
-      {stored && expiredAt(stored) && (
+      {stored && expiredAt && (
         <Notice tone="warn">
-          This share expired on {date(expiredAt(stored))}. Allowing the caller here does not restore its paths, methods or export.{' '}
+          This share expired on {date(expiredAt)}. Allowing the caller here does not restore its paths, methods or export.{' '}
           <button type="button" class="link" onClick={() => openShare(to, callerOf(stored, own))}>
             Renew the share
           </button>

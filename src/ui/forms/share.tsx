@@ -216,12 +216,12 @@ function PresentTerms(row: ShareRow) {
   )
 }
 
-export function Review({ service, Diff, Warnings, save, back }: Previewed & { back?: Action }) {
+export function Review({ service, Diff, Warnings, Commands, save, back }: Previewed & { back?: Action }) {
   return (
     <Form title="What would change" submit={{ text: 'Save', run: save }} other={back}>
       <DetachedProxies entries={[{ Kind: 'service-intentions', Name: service }]} calls={[]} />
       {Warnings.map(warning => (
-        <Notice tone="warn">{withFieldNames(warning)}</Notice>
+        <Notice tone="warn">{withFieldNames(warning, Commands)}</Notice>
       ))}
       {Diff.length > 0 ? <DiffLines lines={Diff} /> : <p>Nothing would change.</p>}
     </Form>

@@ -1,4 +1,5 @@
 /** One-off requests to the agent, as opposed to live views. All writes use the public API. */
+import { Refusal } from '../../wire/field-names.ts'
 import type { AccessReport } from '../../wire/access-report.ts'
 import { viewsPath, type Entry, type ViewName, type Views, type ViewsAnswer } from '../../wire/ui-views.ts'
 import { applyUpdate, foreignAnswer, scopeHeaders } from './feed.ts'
@@ -27,7 +28,7 @@ export async function api<Answer = unknown>(method: string, path: string, body?:
   const text = await response.text()
   const foreign = foreignAnswer(response)
   if (foreign) throw new Error(foreign.text)
-  if (!response.ok) throw new Error(text || `The agent refused the request with status ${response.status}.`)
+  if (!response.ok) throw new Refusal(text || `The agent refused the request with status ${response.status}.`, response.headers)
   if (method !== 'GET') announce(true)
   const answer = (text === '' ? undefined : JSON.parse(text)) as { Access?: AccessReport } | null | undefined
   const header = response.headers.get('X-Isthmus-Access')

@@ -1,10 +1,10 @@
 /** Intentions, one row for each caller of a service. */
-import { callerOf, expiredAt, jwtText, matchText, type Intentions, type Source } from '../entries.ts'
+import { callerOf, jwtText, matchText, type Intentions, type Source } from '../entries.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Unreadable } from '../parts/page.tsx'
-import { usePartner } from '../parts/partner.tsx'
+import { usePartner, useExpiredAt } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { date, nameText } from '../text.ts'
@@ -104,7 +104,7 @@ export function IntentionTable({ only }: { only?: (source: Source, destination: 
 
 function Decision({ entry, source }: { entry: Intentions; source: Source }) {
   const { Action } = source
-  if (expiredAt(source)) return <Status of="deny">Expired</Status>
+  if (useExpiredAt(entry.Name, source)) return <Status of="deny">Expired</Status>
   if (entry.Meta?.['isthmus-audit'] === 'true' && Action !== 'allow') return <Audited entry={entry} source={source} />
   return Action ? <Status of={Action} /> : <Status of="depends">Per request</Status>
 }

@@ -1,7 +1,7 @@
 /** The modal dialog of a tab, the form inside it, and the toast after a write. The browser traps and restores the focus. */
 import type { ComponentChildren, VNode } from 'preact'
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
-import { withFieldNames } from '../../wire/field-names.ts'
+import { withFieldNames, Refusal } from '../../wire/field-names.ts'
 import { State, token, useValue } from '../live/state.ts'
 import { messageOf } from '../text.ts'
 import { Icon } from './icon.tsx'
@@ -95,7 +95,7 @@ export function Form({
       await action.run()
       setState({ isBusy: false, error: '' })
     } catch (thrown) {
-      setState({ isBusy: false, error: withFieldNames(messageOf(thrown)) })
+      setState({ isBusy: false, error: withFieldNames(messageOf(thrown), thrown instanceof Refusal ? thrown.commands : []) })
     }
   }
   return (

@@ -1,4 +1,5 @@
 /** The state, the problems and the last call of a partner, from the data of `isthmus status`. */
+import type { Source } from '../entries.ts'
 import { partnerStateOf, partnerStateTexts, type PartnerStatus } from '../../wire/status.ts'
 import { useView } from '../live/views.ts'
 import { isSame, label } from '../text.ts'
@@ -9,6 +10,13 @@ import { Problems } from './traffic.tsx'
 /** Returns undefined while the view is loading, and if the token may not read it. */
 export function usePartner(name: string): PartnerStatus | undefined {
   return useView('partners').value?.find(each => each.Name === name)
+}
+
+/** Returns the time at which the share of an intention source expired, or undefined if it has not. */
+export function useExpiredAt(service: string, source: Source | undefined): string | undefined {
+  const share = usePartner(source?.Peer ?? '')?.Shares.find(row => isSame(row.Service, service) && row.Caller === source?.Name)
+  if (Date.parse(source?.ExpiresAt ?? '') < Date.now()) return source?.ExpiresAt
+  return share?.State === 'expired' ? share.ExpiresAt : undefined
 }
 
 export function PartnerState({ partner, ...peering }: Parameters<typeof partnerStateOf>[0] & { partner: PartnerStatus | undefined }) {

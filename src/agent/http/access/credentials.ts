@@ -156,7 +156,7 @@ export function admittedBy(
 ): { tokens: AclToken[]; nodes: { id: string; name: string; address: string; joinedAt: number }[] } {
   const all = call.agent.acl.mode === 'off' ? [] : aclOf(call).tokens.list({}).value
   return {
-    tokens: all.filter(each => joinTokenOf(each.description) === id),
+    tokens: all.filter(each => joinTokenOf(each) === id),
     nodes: [...call.agent.roster.list(), ...call.agent.roster.absent()].filter(each => each.joinToken === id),
   }
 }

@@ -2,6 +2,8 @@
  * `isthmus intention`: manages intentions between services of this cluster. `isthmus share` writes the intentions for callers from a peer.
  */
 import type { Command } from 'commander'
+import { isSameName } from '../../../mesh/names/service-name.ts'
+import { type ShareRow, shareStateOf, sharesPath } from '../../../wire/shares.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
@@ -22,7 +24,6 @@ import { registerIntentionSuggest } from './suggest.ts'
 import { registerIntentionTest } from './test-cases.ts'
 import { isMissing, KnownNames, printNotes } from '../../known-names.ts'
 import { atDestination, noteMissingExport, splitPartition } from './partitions.ts'
-import { hasExpired } from '../../../mesh/sharing/share-state.ts'
 
 const base = '/v1/connect/intentions'
 
@@ -257,8 +258,10 @@ async function refusePeer({ client, sameAgent }: AgentCall, { source, destinatio
   if (peer === undefined) return
   const answer = await client.call('GET', apiPath`/v1/config/service-intentions/${destination}`, {}, [404])
   const entry = answer.status === 404 ? undefined : (client.parse(answer.body) as IntentionsEntry)
-  const stored = entry?.Sources?.find(each => each.Name === source && each.Peer === peer)
-  if (action === 'allow' && hasExpired({ action: String(stored?.['Action']), description: String(stored?.['Description']) }))
+  // Consul has no shares.
+  const shares = action === 'allow' && entry ? await client.json<ShareRow[]>('GET', sharesPath).catch(() => []) : []
+  const share = shares.find(each => isSameName(each.Service, destination) && each.Caller === source && each.Peer === peer)
+  if (share && shareStateOf(share) === 'expired')
     throw new UserError(
       `${source}@${peer} is a service of a peer, and its share has expired. To renew it: ${shareCommand(action, `${source}@${peer}`, destination)} --for 30d${sameAgent}`,
     )

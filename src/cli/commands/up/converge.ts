@@ -1,11 +1,12 @@
 /** Brings the processes of a host into line with its settings and the installed program. */
 import { readdirSync, rmSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
+import { hostTokenDescription } from '../../../mesh/acl/enrolled-tokens.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { noAddress } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { hostService, hostTokenDescription, managedTag, wanBindPortKey } from '../../../mesh/catalog/single-host.ts'
+import { hostService, managedTag, wanBindPortKey } from '../../../mesh/catalog/single-host.ts'
 import { editEntry } from '../../edit-entry.ts'
 import { poll } from '../../poll.ts'
 import { validateConfig } from '../agent/validate.ts'
@@ -98,10 +99,16 @@ async function provideToken(host: Host, role: keyof typeof accessors): Promise<b
   const ServiceIdentities = (role === 'gateway' ? ['mesh-gateway'] : [...new Set([hostService, ...managed])]).map(ServiceName => ({
     ServiceName,
   }))
-  const body = { AccessorID, Description: hostTokenDescription(role, host.settings.joined && host.settings.name), ServiceIdentities }
+  const joinedHost = host.settings.joined && host.settings.name
+  const body = { AccessorID, Description: hostTokenDescription(role, joinedHost), ServiceIdentities }
   const found = await client.call('GET', apiPath`/v1/acl/token/${AccessorID}`, {}, [403, 404])
   const token =
-    found.status === 200 ? found : await doing(`creating the token of the ${role}`, client.call('PUT', '/v1/acl/token', { body }))
+    found.status === 200
+      ? found
+      : await doing(
+          `creating the token of the ${role}`,
+          client.call('PUT', '/v1/acl/token', { body, query: { 'joined-host': joinedHost } }),
+        )
   const stored = client.parse(token.body) as { SecretID: string; ServiceIdentities?: typeof ServiceIdentities }
   // A restored token lacks the apps that were added after the backup.
   const present = stored.ServiceIdentities ?? []

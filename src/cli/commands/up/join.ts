@@ -1,13 +1,14 @@
 /** Adds a host to the cluster of another host of `isthmus up`, and removes it again. src/cli/README.md explains the credentials. */
 import { randomUUID } from 'node:crypto'
 import { rmSync } from 'node:fs'
+import { joinedHostOf } from '../../../mesh/acl/enrolled-tokens.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import { isNothingAnswers, responseOf, statusOf } from '../../../api-client/errors.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { silentLogger } from '../../../lib/log.ts'
 import { isLoopbackHost, splitHostPort } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { joinedHostOf, sidecarsTokenMeta } from '../../../mesh/catalog/single-host.ts'
+import { sidecarsTokenMeta } from '../../../mesh/catalog/single-host.ts'
 import { evictPath } from '../../../wire/access-report.ts'
 import { decodeJoinToken, enrolPath, type JoinToken, loopbackAdvice } from '../../../wire/join-token.ts'
 import { readTextValue } from '../../command.ts'
@@ -131,8 +132,13 @@ export async function leaveCluster(host: Host): Promise<string | undefined> {
 
 /** A host that has been off for days has only its tokens. After the restore of an older backup, a host has only its node. */
 export async function joinedHosts(client: AgentClient): Promise<string[]> {
-  const tokens = await client.json<{ Description: string }[]>('GET', '/v1/acl/tokens')
+  const tokens = await client.json<{ Description: string; JoinedHost?: string }[]>('GET', '/v1/acl/tokens', { query: { extended: 'true' } })
   const nodes = await client.json<{ Node: string; Meta: Record<string, string> | null }[]>('GET', '/v1/catalog/nodes')
   const joined = nodes.filter(({ Meta }) => ![undefined, firstAccessors.sidecars as string].includes(Meta?.[sidecarsTokenMeta]))
-  return [...new Set([...tokens.flatMap(each => joinedHostOf(each.Description) ?? []), ...joined.map(each => each.Node)])]
+  return [
+    ...new Set([
+      ...tokens.flatMap(each => joinedHostOf({ joinedHost: each.JoinedHost, description: each.Description }) || []),
+      ...joined.map(each => each.Node),
+    ]),
+  ]
 }

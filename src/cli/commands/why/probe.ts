@@ -5,6 +5,7 @@
 import { request as requestHttp, type ClientRequest } from 'node:http'
 import { connect as connectHttp2 } from 'node:http2'
 import { connect as connectTcp, type Socket } from 'node:net'
+import { readRefusal, refusalHeader } from '../../../mesh/records/refusal-header.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { isHttp2, isHttpLike } from '../../../mesh/config/protocol.ts'
@@ -263,7 +264,9 @@ function sendHttp1(facts: WhyProbe, method: string, path: string, headers: reado
       const denial = incoming.headers['x-isthmus-deny']
       const done = () => {
         clearTimeout(timer)
-        resolve(answered(incoming.statusCode ?? 0, body, typeof denial === 'string' ? denial : ''))
+        resolve(
+          answered(incoming.statusCode ?? 0, body, typeof denial === 'string' ? denial : '', incoming.headers[refusalHeader]?.toString()),
+        )
         outgoing.destroy()
       }
       const timer = setTimeout(done, limits.bodyMs)
@@ -295,31 +298,39 @@ function sendHttp2(facts: WhyProbe, method: string, path: string, headers: reado
     })
     let status = 0
     let denial = ''
+    let refusal: string | undefined
     let body = ''
     stream.on('response', head => {
       status = Number(head[':status'])
       const reason = head['x-isthmus-deny'] ?? head['grpc-message']
+      refusal = head[refusalHeader]?.toString()
       denial = typeof reason === 'string' ? reason : ''
-      setTimeout(() => done(answered(status, body, denial)), limits.bodyMs).unref()
+      setTimeout(() => done(answered(status, body, denial, refusal)), limits.bodyMs).unref()
     })
     stream.on('data', (chunk: Buffer) => (body = (body + chunk.toString('latin1')).slice(0, limits.bodyBytes)))
     stream.on('error', error => done(unanswered(error)))
-    stream.on('end', () => done(answered(status, body, denial)))
+    stream.on('end', () => done(answered(status, body, denial, refusal)))
     stream.end()
   })
 }
 
-/** Converts a response to an outcome. Responses that a sidecar generated itself are recognized by their status and body. */
-function answered(status: number, body: string, denial: string): Outcome {
+/** A sidecar of an earlier release sends no refusal header, so its body is read instead. */
+function earlierReason(body: string): string | undefined {
+  return body === 'malformed request path' ? 'malformed-path' : body.startsWith('over the limit') ? 'rate-limited' : undefined
+}
+
+/** Converts a response to an outcome. A sidecar's own responses have the refusal header, or else the status and body of Envoy's. */
+function answered(status: number, body: string, denial: string, refusal: string | undefined): Outcome {
+  const reason = refusal === undefined ? earlierReason(body) : readRefusal(refusal).reason
   const said = denial === '' ? '' : `; ${denial}`
   const text = `answered with ${status}${said}`
   if (status === 403 && body === 'RBAC: access denied') return { verdict: 'deny', text, status }
-  if (status === 400 && body === 'malformed request path') return { verdict: 'deny', text, status }
+  if (status === 400 && reason === 'malformed-path') return { verdict: 'deny', text, status }
   if (status === 503 && /^(?:no healthy upstream$|upstream connect error)/.test(body))
     return { verdict: 'unreachable', text: `${text}: ${body}`, status }
   if ((status === 504 && body === timeout) || denial === encodeURI(timeout))
     return { verdict: 'unreachable', text: `${text}: the request timed out`, status, isTimeout: true }
-  if (status === 429 && body.startsWith('over the limit')) return { verdict: 'allow', text: `${text}: ${body}`, status }
+  if (status === 429 && reason === 'rate-limited') return { verdict: 'allow', text: `${text}: ${body}`, status }
   return { verdict: 'allow', text, status }
 }
 

@@ -1,4 +1,5 @@
 /** /v1/acl/token: tokens by accessor id. Secrets are returned only to callers with acl:write, and to a token asking for itself. */
+import { joinedHostOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { AclPolicy, AclRole, AclToken, type Grants } from '../../../../mesh/acl/records.ts'
@@ -34,7 +35,11 @@ async function list(call: Call): Promise<Reply> {
   for (const id of [filter.policy, filter.role]) if (id !== '' && id.length !== 36) throw badTokenId()
   const reading = await blockingRead(call, () => acl.tokens.list(filter))
   const shown = call.caller.may('acl', 'write')
-  return json(new LazyList(reading.value, each => encode(AclToken, shown ? each : { ...each, secretId: hidden })), metaHeaders(reading))
+  const wireOf = (token: AclToken) => {
+    const wire = encode(AclToken, shown ? token : { ...token, secretId: hidden }) as object
+    return query.has('extended') ? { ...wire, JoinedHost: joinedHostOf(token) ?? '' } : wire
+  }
+  return json(new LazyList(reading.value, wireOf), metaHeaders(reading))
 }
 
 function badTokenId(): MeshError {
@@ -93,7 +98,7 @@ async function self(call: Call): Promise<Reply> {
 async function create(call: Call): Promise<Reply> {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclToken, decoding)
-  return json(encode(AclToken, await acl.tokens.create(request)))
+  return json(encode(AclToken, await acl.tokens.create({ ...request, joinedHost: call.query.get('joined-host') })))
 }
 
 async function update(call: Call): Promise<Reply> {
@@ -141,7 +146,7 @@ export const aclTokenRoutes: Route[] = [
   {
     method: 'GET',
     path: '/v1/acl/tokens',
-    takes: ['index', 'wait', 'policy', 'role', 'authmethod', 'servicename'],
+    takes: ['index', 'wait', 'policy', 'role', 'authmethod', 'servicename', 'extended'],
     needs: readsAcl,
     what: 'lists tokens; their secrets only with acl:write',
     handler: list,
@@ -153,7 +158,15 @@ export const aclTokenRoutes: Route[] = [
     what: 'lists the tokens that a wrong clock expired, without their secrets',
     handler: listExpiredEarly,
   },
-  { method: 'PUT', path: '/v1/acl/token', body: AclToken, needs: writesAcl, what: 'creates a token', handler: create },
+  {
+    method: 'PUT',
+    path: '/v1/acl/token',
+    takes: ['joined-host'],
+    body: AclToken,
+    needs: writesAcl,
+    what: 'creates a token',
+    handler: create,
+  },
   {
     method: 'GET',
     path: '/v1/acl/token/self',

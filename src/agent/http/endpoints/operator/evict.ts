@@ -2,7 +2,7 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { adviceFields, advise, advised, isthmus } from '../../../../lib/text/advice.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
-import { joinTokenOf } from '../../../../mesh/acl/enrolled-tokens.ts'
+import { joinTokenOf, joinedHostOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken } from '../../../../mesh/acl/records.ts'
 import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../../wire/access-report.ts'
@@ -23,7 +23,7 @@ import { aclOf } from '../acl/acl-access.ts'
 import { viewerOf, partsOf } from '../../access/sharing.ts'
 import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
 import { nodeMark, tokenMark } from '../../../ca/revocation.ts'
-import { isHostOfUp, joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
+import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
 
 /** A token in use on a node. */
 interface Use {
@@ -49,7 +49,9 @@ async function evict(call: Call): Promise<Reply> {
   const { name, dryRun } = decodeBody(call.body, EvictRequest, { prefix: 'Request decode failed' })
   const { agent, unfiltered: tables } = call
   if (!agent.resolver.deniesByDefault)
-    throw badRequest('an evicted workload could register again at once, because ACLs do not deny by default; see isthmus acl mode')
+    throw badRequest(
+      advised`an evicted workload could register again at once, because ACLs do not deny by default; see ${isthmus`acl mode`}`,
+    )
   const { streams } = await proxyStreams(partsOf(call), { revision: 0, services: ['*'], meshGateways: true })
   const agentless = await agentlessNodes(call)
   const stored = [...agent.roster.list(), ...agent.roster.absent()].flatMap(({ name: node, accessorIds = [] }) =>
@@ -61,7 +63,7 @@ async function evict(call: Call): Promise<Reply> {
   const { joinToken, tokens, deletedToken, nodes } = await evictionOf(call, name, agentless, uses)
   // A joined host evicts itself when it is purged.
   const own = tokens.find(each => each.accessorId === call.caller.accessorId)
-  if (own && joinedHostOf(own.description) !== name) throw badRequest('this would delete the token of the request; use another one')
+  if (own && joinedHostOf(own) !== name) throw badRequest('this would delete the token of the request; use another one')
   const Removed = [
     ...(joinToken ? [`join token ${joinToken}`] : []),
     ...tokens.map(each => `token ${each.accessorId}${identitiesOf(each).length > 0 ? ` (service ${identitiesOf(each).join(', ')})` : ''}`),
@@ -146,7 +148,7 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
     member?.name ??
     tokens
       .list({})
-      .value.map(each => joinedHostOf(each.description))
+      .value.map(each => joinedHostOf(each))
       .find(each => each === name) ??
     (inCatalog && isProxyNode(inCatalog)
       ? inCatalog.node
@@ -158,11 +160,11 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
     return { tokens: [], deletedToken: name, nodes: nodesOf([name]) }
   const joinToken = (await agent.nodes.joinTokens.list()).find(each => each.id === name)?.id
   const admitted = admittedBy(call, name)
-  const hosts = [...admitted.nodes.map(each => each.name), ...admitted.tokens.flatMap(each => joinedHostOf(each.description) ?? [])]
+  const hosts = [...admitted.nodes.map(each => each.name), ...admitted.tokens.flatMap(each => joinedHostOf(each) ?? [])]
   if (joinToken || admitted.tokens.length + hosts.length > 0)
     return {
       joinToken,
-      tokens: [...admitted.tokens.filter(each => !joinedHostOf(each.description)), ...tokensOfNodes(call, hosts, uses)],
+      tokens: [...admitted.tokens.filter(each => !joinedHostOf(each)), ...tokensOfNodes(call, hosts, uses)],
       nodes: [...hosts, ...nodesOf(admitted.tokens.map(each => each.accessorId))],
     }
   throw new MeshError(
@@ -187,7 +189,7 @@ function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[
     identitiesOf(token).length + (token.nodeIdentities?.length ?? 0) > 0
   const found = aclOf(call)
     .tokens.list({})
-    .value.filter(each => names.has(joinedHostOf(each.description) ?? '') || (isOfNodes(each) && hasOnlyIdentities(each)))
+    .value.filter(each => names.has(joinedHostOf(each) ?? '') || (isOfNodes(each) && hasOnlyIdentities(each)))
   for (const { accessorId, nodeIdentities = [] } of found) {
     const others = [
       ...uses.filter(each => each.accessorId === accessorId).map(each => each.node),
@@ -196,7 +198,7 @@ function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[
     if (others.length > 0)
       throw new MeshError(
         'conflict',
-        `the token ${accessorId} is also used on ${[...new Set(others)].slice(0, 10).join(', ')}. Give these a token of their own first, or evict all that use it: isthmus evict ${accessorId}`,
+        advised`the token ${accessorId} is also used on ${[...new Set(others)].slice(0, 10).join(', ')}. Give these a token of their own first, or evict all that use it: ${isthmus`evict ${accessorId}`}`,
       )
   }
   return found
@@ -211,7 +213,7 @@ function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly
   const used = new Set(uses.map(each => each.accessorId))
   return aclOf(call)
     .tokens.list({})
-    .value.filter(each => joinTokenOf(each.description) !== undefined && !used.has(each.accessorId))
+    .value.filter(each => joinTokenOf(each) !== undefined && !used.has(each.accessorId))
     .flatMap(token => {
       const same = identitiesOf(token).filter(each => services.has(each))
       const Text = `the token ${token.accessorId} was enrolled for ${same.join(', ')} too, and no node uses it now. The workload may have kept it.`
@@ -226,7 +228,7 @@ function keysOfJoinedHosts(
   nodes: readonly string[],
 ): (OpenAccess & { host: string; isCertain: boolean })[] {
   const hosts = [
-    ...deleted.flatMap(each => joinedHostOf(each.description) ?? []),
+    ...deleted.flatMap(each => joinedHostOf(each) ?? []),
     ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta)),
   ]
   return [...new Set(hosts)].map(host => ({

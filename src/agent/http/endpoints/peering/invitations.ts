@@ -2,6 +2,7 @@
  * POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. The other
  * routes record what the operator knows about the partner that has accepted it.
  */
+import { advised, isthmus, addWarnings } from '../../../../lib/text/advice.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { noAddress } from '../../../../lib/net/address.ts'
 import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
@@ -60,7 +61,7 @@ async function invite(call: Call): Promise<Reply> {
   const use = renew || newKeys ? undefined : formerUse(call, peerName)
   if (use)
     throw badRequest(
-      `${use}, and whoever accepts the invitation gets that access. For the same partner, add --renew. For another one, choose another name, or first run: isthmus peering offboard --name ${peerName}`,
+      advised`${use}, and whoever accepts the invitation gets that access. For the same partner, add --renew. For another one, choose another name, or first run: ${isthmus`peering offboard --name ${peerName}`}`,
     )
   const ExpiresAt = new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
   const { peerings } = call.agent
@@ -88,11 +89,13 @@ async function invite(call: Call): Promise<Reply> {
   Warnings.push(
     `the former keys of ${peerName} are refused from now on, so no call passes until it has run "isthmus replace-keys" and accepted this invitation`,
   )
-  Warnings.push(
-    'a new host that is restored from an earlier backup accepts them again; unless you use --backup-dir, run: isthmus snapshot save FILE',
-  )
   const Access = await reportAccess(call, { concerned: { services: ['*'], meshGateways: true } })
-  return json({ Invitation, ExpiresAt, Warnings, RefusesKeys: true, Access } satisfies InviteResult)
+  const result = { Invitation, ExpiresAt, Warnings, RefusesKeys: true, Access } satisfies InviteResult
+  addWarnings(
+    result,
+    advised`a new host that is restored from an earlier backup accepts them again; unless you use --backup-dir, run: ${isthmus`snapshot save FILE`}`,
+  )
+  return json(result)
 }
 
 async function forgetCopy({ agent, rest, query }: Call): Promise<Reply> {

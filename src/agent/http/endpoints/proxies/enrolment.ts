@@ -1,11 +1,12 @@
 /** Exchanges the join token of a workload for an ACL token with its service identities, and that of a host for a management token. */
 import * as z from 'zod'
+import { advised, isthmus } from '../../../../lib/text/advice.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { AclToken } from '../../../../mesh/acl/records.ts'
 import { enrolPath } from '../../../../wire/join-token.ts'
 import { refineActor } from '../../../lib/actor.ts'
 import { type FoundToken, unknownToken } from '../../../members/join-tokens.ts'
-import { enrolledDescription, joinTokenOf } from '../../../../mesh/acl/enrolled-tokens.ts'
+import { enrolledDescription, joinTokenOf, joinedHostOf, hostTokenDescription } from '../../../../mesh/acl/enrolled-tokens.ts'
 import { needsNothing } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -13,7 +14,7 @@ import type { Call, Route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
 import { badRequest } from '../../errors.ts'
 import { managementPolicyId } from '../../../../mesh/acl/builtin-policies.ts'
-import { hostTokenDescription, isHostOfUp, joinedHostOf } from '../../../../mesh/catalog/single-host.ts'
+import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
 
 /** The workload chooses and stores its token secret before it enrols, so that it can retry after a lost response. */
 const EnrolRequest = z.object({ joinSecret: z.string().max(256), secretId: z.uuid() })
@@ -31,7 +32,7 @@ async function enrol(call: Call): Promise<Reply> {
   const { agent, body, unfiltered } = call
   const { joinSecret, secretId } = requestOf(body)
   const { tokens } = aclOf(call)
-  const enrolled = () => [tokens.bySecret(secretId)].find(each => each && joinTokenOf(each.description) === joinSecret.split('.')[0]!)
+  const enrolled = () => [tokens.bySecret(secretId)].find(each => each && joinTokenOf(each) === joinSecret.split('.')[0]!)
   // Retry after a write conflict, which means that another workload has used the join token. The loop therefore ends at the latest when the
   // join token has no uses left.
   for (;;) {
@@ -51,18 +52,25 @@ async function enrol(call: Call): Promise<Reply> {
 
 function grantsOf({ id, host, services }: FoundToken): Partial<AclToken> {
   const description = enrolledDescription(id)
-  if (!host) return { description, serviceIdentities: services.map(serviceName => ({ serviceName })) }
-  return { description: `${description}, ${hostTokenDescription('operator', host)}`, policies: [{ id: managementPolicyId, name: '' }] }
+  if (!host) return { description, joinTokenId: id, serviceIdentities: services.map(serviceName => ({ serviceName })) }
+  return {
+    description: `${description}, ${hostTokenDescription('operator', host)}`,
+    joinTokenId: id,
+    joinedHost: host,
+    policies: [{ id: managementPolicyId, name: '' }],
+  }
 }
 
 /** Throws if the name is in use. A lost host must be evicted before another takes its name, or its tokens would stay valid. */
 export function demandNewHost(call: Call, name: string): void {
   const hasTokens = aclOf(call)
     .tokens.list({})
-    .value.some(each => joinedHostOf(each.description) === name)
+    .value.some(each => joinedHostOf(each) === name)
   const node = call.unfiltered.node(name).value
   if (hasTokens || (isHostOfUp(node?.meta) && name !== call.agent.config.nodeName))
-    throw badRequest(`the host ${name} has joined already. Choose another name, or first remove that host: isthmus evict ${name}`)
+    throw badRequest(
+      advised`the host ${name} has joined already. Choose another name, or first remove that host: ${isthmus`evict ${name}`}`,
+    )
   if (node) throw badRequest(`this cluster has a node named ${name}. Choose another name for --host.`)
 }
 

@@ -405,7 +405,7 @@ for (const [folder, list] of Object.entries(layers)) {
   })
 }
 
-t.test('the web UI takes only types, share states and causes of ejection from src/mesh, and makes no markup of text', t => {
+t.test('the web UI takes only types and causes of ejection from src/mesh, and makes no markup of text', t => {
   const forbidden = /^import (?!type )[^']*'[./]+\/mesh\/(?!records\/avoidance\.ts)|innerHTML|insertAdjacentHTML/im
   t.same(
     sources.filter(path => within(path, 'src/ui') && forbidden.test(readFileSync(path, 'utf8'))),

@@ -47,7 +47,7 @@ const steps = new Map<string | undefined, AdviceText>([
   ['no-gateway', advised`start "${isthmus`gateway --address HOST:PORT`}" first`],
 ] satisfies [FailureCode, AdviceText][])
 
-/** Advice for one case of a code, which Consul's fixed text identifies. */
+/** Advice for one case of a code. Each pattern is a fixed text of Consul, which an agent must send as it is. */
 const narrowerSteps: readonly [FailureCode, text: RegExp, step: AdviceText][] = [
   // A longer message names the cause itself.
   ['no-leader', /No cluster leader\)?$/, 'the cluster has no leader, usually because etcd is unavailable; check the server logs'],

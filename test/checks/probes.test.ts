@@ -21,7 +21,7 @@ t.test('a UDP check passes unless the port refuses', async t => {
   socket.on('message', (_message, from) => socket.send('x', from.port, from.address))
   t.match(await run({ udp, timeoutMs: 60_000 }), { status: 'passing' }, 'an answer ends it')
   await new Promise<void>(resolve => socket.close(resolve))
-  t.same(await run({ udp, timeoutMs: 5000 }), { status: 'critical', output: `read udp ${udp}: connection refused` })
+  t.same(await run({ udp, timeoutMs: 5000 }), { status: 'critical', isRefused: true, output: `read udp ${udp}: connection refused` })
   t.match(await run({ udp: 'nowhere' }), { status: 'critical', output: 'dial udp: address nowhere: missing port in address' })
 })
 

@@ -186,3 +186,33 @@ t.test('an acceptor and a dialer peer two clusters with one token, until a resou
   await eventually(() => west.parts.tables.peering('east').value?.state === 'TERMINATED')
   t.equal(east.parts.tables.peering('manual').value?.state, 'PENDING')
 })
+
+t.test("a dialer's events warn of a second name and of inherited access", async t => {
+  const [east, west, north] = [await startScene(t), await startScene(t, {}, 'west'), await startScene(t, {}, 'north')]
+  const dial = async (name: string, issuer: typeof east, peerName: string) => {
+    const data = Buffer.from(await issuer.parts.peerings.generateToken({ peerName })).toString('base64')
+    east.api.put(corePath('isthmus', 'secrets', name), { data: { data } })
+    await east.apply('isthmus', `peeringdialers/${name}`, { peer: { secret: { name } } })
+  }
+  const events = (name: string) =>
+    [...east.api.objects].flatMap(([path, event]) =>
+      path.startsWith('/api/v1/namespaces/isthmus/events/') && (event['involvedObject'] as { name: string }).name === name ? event : [],
+    )
+  await dial('west', west, 'east')
+  await eventually(() => east.parts.tables.trustBundle('west').value !== undefined)
+  t.same(events('west'), [], 'a new peer gets no warning')
+  await dial('second', west, 'orient')
+  await eventually(() => events('second').length > 0)
+  t.match(
+    events('second'),
+    [{ type: 'Warning', message: /your peer west already.*: kubectl delete PeeringDialer\/west -n isthmus$/ }],
+    'a second name',
+  )
+  await dial('west', north, 'east')
+  await eventually(() => events('west').length > 0)
+  t.match(
+    events('west'),
+    [{ type: 'Warning', message: /inherits its access:.*every local service may call what west exports/s }],
+    'a takeover',
+  )
+})

@@ -59,19 +59,15 @@ function ofName({ stored, health, scene }: Link): Found | undefined {
   const stated = unexpectedName(stored)
   if (stated === undefined || hasEnded(stored)) return undefined
   const isOther = stated !== name && scene.tables.peering(stated).value !== undefined
-  // The roots of each name are still those of its own cluster, so new invitations repair this. Otherwise they would be refused.
-  if (isOther && health.refusedBundle?.cause === 'other-peer')
-    return {
-      kind: 'peer-misnamed',
-      severity: 'critical',
-      text: `The partner ${stated} has accepted the invitation of ${name}, and its CA roots are refused under that name.`,
-      advice: advised`Send each partner its own new invitation, which keeps the shares: ${isthmus`invite ${name} --renew`}, and ${isthmus`invite ${stated} --renew`}`,
-    }
+  // After a mixed-up renewal, each name still has the CA roots of its own cluster. Swapped roots would make a renewal fail.
+  const isRenewal = isOther && health.refusedBundle?.cause === 'other-peer' && scene.tables.trustBundle(name).value !== undefined
   return {
     kind: 'peer-misnamed',
     severity: isOther ? 'critical' : 'warning',
     text: `The cluster that has accepted the invitation of ${name} calls itself ${stated}${isOther ? ', which is another partner' : ''}. It has the access of ${name}, and its services pass for those of ${name}.`,
-    advice: advised`If it is the right one: ${isthmus`peering update --name ${name} --calls-itself=${stated}`}; otherwise invite both again after: ${isthmus`peering offboard --name ${name}`}`,
+    advice: isRenewal
+      ? advised`Send each partner a new invitation of its own, which keeps the shares: ${isthmus`invite ${name} --renew`}, and ${isthmus`invite ${stated} --renew`}`
+      : advised`If it is the right one: ${isthmus`peering update --name ${name} --calls-itself=${stated}`}; otherwise invite both again after: ${isthmus`peering offboard --name ${name}`}`,
   }
 }
 
@@ -167,7 +163,7 @@ function ofTrust({ condition: { peer, state }, health: { refusedBundle, refusedO
   // Hosts that were cloned from one image after `up` have the same trust domain.
   const advice =
     (refusedBundle ?? refusedOwnBundle)?.cause === 'other-peer'
-      ? 'One cluster cannot be two partners. Offboard its other name; or, if the hosts come from one image, purge and set up the later one anew.'
+      ? 'One cluster cannot be two partners. If two renewals were mixed up, the inviter renews both again. Otherwise offboard its other name; or, if the hosts come from one image, purge and set up the later one anew.'
       : 'Tell its operator.'
   if (refusedBundle !== undefined) return refused(`The CA roots of ${peer} are refused: ${refusedBundle.text}.`, advice)
   if (refusedOwnBundle !== undefined) return refused(`${peer} refuses the CA roots of this cluster: ${refusedOwnBundle.text}.`, advice)

@@ -6,18 +6,11 @@ import { MeshError } from '../../lib/errors.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
 import { trustDomainOfPeeringServer } from '../../mesh/names/sni.ts'
 import { hasEnded, type StoredPeering } from '../../mesh/peering/peering.ts'
-import type { PeeringToken } from '../../mesh/peering/peering-token.ts'
+import type { PeeringToken, TokenIssuer } from '../../mesh/peering/peering-token.ts'
 import { keyIdsOfBundle } from '../../wire/peer-keys.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { PeerKeys } from './peer-keys.ts'
 import { isDialer } from './peer-streams.ts'
-
-export interface TokenIssuer {
-  /** True if the name has belonged to another cluster, whose access the issuer inherits. */
-  takesOverName: boolean
-  /** The name under which the issuer is a peer already. While that peering exists, the new one carries no calls. */
-  otherName: string | undefined
-}
 
 /** Throws if `name` belongs to one peer, and the token comes from another. */
 export async function checkIssuer(name: string, token: PeeringToken, tables: Tables, peerKeys: PeerKeys): Promise<TokenIssuer> {

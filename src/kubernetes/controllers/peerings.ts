@@ -3,8 +3,8 @@
  * acceptor writes its peering token to a Secret, and a dialer reads the token from one. Each token is generated and redeemed once.
  */
 import { hash } from 'node:crypto'
+import type { TokenIssuer } from '../../mesh/peering/peering-token.ts'
 import type { CommittedChange } from '../../agent/lib/actor.ts'
-import type { TokenIssuer } from '../../agent/peering/token-issuer.ts'
 import { establishWarnings } from '../../agent/sharing/establish-warnings.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { plainText } from '../../lib/text/advice.ts'

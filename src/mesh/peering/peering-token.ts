@@ -18,6 +18,14 @@ export interface PeeringToken {
   remote: { partition: string; datacenter: string; locality?: Locality }
 }
 
+/** How the cluster that has issued a token relates to the present peers (agent/peering/token-issuer.ts). */
+export interface TokenIssuer {
+  /** True if the name has belonged to another cluster, whose access the issuer inherits. */
+  takesOverName: boolean
+  /** The name under which the issuer is a peer already. While that peering exists, the new one carries no calls. */
+  otherName: string | undefined
+}
+
 export type TokenResult = { ok: true; token: PeeringToken } | { ok: false; message: string }
 
 const maxTokenLength = 1024 * 1024

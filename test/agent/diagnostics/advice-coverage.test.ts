@@ -116,6 +116,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'snapshot restore': 'a restore without the cluster key',
   },
   'share-notes': { gateway: 'a missing mesh gateway', 'guest update': 'an unknown caller of a guest' },
+  'establish-warnings': { 'peering delete': 'the advised command makes the second name work' },
   'share-request': { intention: mention },
   share: { share: mention },
   import: { import: inError },
@@ -141,7 +142,8 @@ const folders = words(`
 const testFiles = words(`
   e2e/sharing/apply
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
-  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl agent/peering/partner-meta`)
+  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl agent/peering/partner-meta
+  e2e/peering/token-mix-ups`)
 const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 
@@ -156,7 +158,7 @@ t.test('each advised command has a test, or a reason for having none', async t =
       const code = readFileSync(`src/${folder}/${file}`, 'utf8')
         .replaceAll(/^\s*(?:\/?\*|\/\/).*/gm, '')
         .replaceAll(/'isthmus'(?:,\s+'[a-z-]+')+/g, list => list.replaceAll(/',\s+'/g, ' '))
-        .replaceAll('isthmus`', 'isthmus ')
+        .replaceAll(/isthmus(?:There)?`/g, 'isthmus ')
       for (const name of new Set(Array.from(code.matchAll(command), each => each[1]!).filter(each => !changesNothing.test(each)))) {
         const row = advised[file.slice(0, -3)]?.[name]
         t.ok(typeof row === 'string' ? tests.some(each => each.includes(row)) : row, `isthmus ${name}, in ${folder}/${file}`)

@@ -136,7 +136,11 @@ t.test('a TCP check connects and sends nothing', async t => {
   const address = `127.0.0.1:${(server.address() as AddressInfo).port}`
   t.same(await checkTcp({ tcp: address }, never), { status: 'passing', output: `TCP connect ${address}: Success` })
   await new Promise(resolve => server.close(resolve))
-  t.same(await checkTcp({ tcp: address }, never), { status: 'critical', output: `dial tcp ${address}: connect: connection refused` })
+  t.same(await checkTcp({ tcp: address }, never), {
+    status: 'critical',
+    isRefused: true,
+    output: `dial tcp ${address}: connect: connection refused`,
+  })
   t.same(received, [])
   t.match(await checkTcp({ tcp: 'nowhere' }, never), { status: 'critical', output: 'dial tcp: address nowhere: missing port in address' })
 })
@@ -327,6 +331,10 @@ t.test('an alias is as bad as the worst of what it follows', t => {
     output: 'Aliased check "is critical" failing: o',
   })
   t.same(outcome([check('warning'), check('passing')]), { status: 'warning', output: 'Aliased check "is warning" failing: o' })
-  t.same(outcome([check('critical', 'alias')]), { status: 'critical', output: 'Aliased check "is critical" failing: ' })
+  t.same(outcome([check('critical', 'alias')]), {
+    status: 'critical',
+    output: 'Aliased check "is critical" failing: ',
+    cause: { kind: 'unexplained' },
+  })
   t.end()
 })

@@ -18,7 +18,7 @@ async function cluster(t: Test, datacenter: string) {
   const partners = async () => (JSON.parse(await must('status --format json')) as Status).Partners
   const trusts = (name: string) =>
     until(`${datacenter} trusts ${name}`, async () => (await partners()).some(each => each.Name === name && each.IsTrusted))
-  return { run, must, partners, trusts }
+  return { url: agent.httpUrl, run, must, partners, trusts }
 }
 
 const commands = {
@@ -58,3 +58,37 @@ for (const [command, { issue, redeem }] of Object.entries(commands))
     await east.must(/isthmus (peering delete .*)/.exec(second.stderr)![1]!)
     await t.resolves(east.trusts('polar'), 'the advised command makes the second name work')
   })
+
+await t.test('mixed-up renewals are repaired without a loss', async t => {
+  const [vendor, acme, globex] = await Promise.all([cluster(t, 'vendor'), cluster(t, 'acme'), cluster(t, 'globex')])
+  const partners = { acme, globex }
+  const accept = 'accept - --name vendor --renew'
+  const areTrusted = () => Promise.all([vendor.trusts('acme'), vendor.trusts('globex')])
+  const misnamed = async () => (await vendor.partners()).flatMap(each => each.Problems).filter(each => each.Kind === 'peer-misnamed')
+  for (const [name, partner] of Object.entries(partners)) await partner.must(accept, await vendor.must(`invite ${name}`))
+  await areTrusted()
+  await vendor.must('share api --with web@acme')
+
+  const [forAcme, forGlobex] = [await vendor.must('invite acme --renew'), await vendor.must('invite globex --renew')]
+  await Promise.all([acme.run(accept, forGlobex), globex.run(accept, forAcme)])
+  await until(
+    'both names are advised to renew',
+    async () => (await misnamed()).filter(each => each.Commands?.[0]?.includes('--renew')).length === 2,
+  )
+  for (const words of (await misnamed())[0]!.Commands!)
+    await partners[words[2] as keyof typeof partners].must(accept, await vendor.must(words.slice(1).join(' ')))
+  await until('no partner has a problem of trust or name', async () =>
+    (await vendor.partners()).every(each => each.Problems.every(({ Kind }) => !['peer-misnamed', 'trust-refused'].includes(Kind))),
+  )
+  await t.resolves(areTrusted(), 'the advised invitations reconnect both')
+  t.match(await vendor.must('share'), /api +web@acme +all/, 'the share stays')
+})
+
+await t.test("a command for the partner's operator does not get the flags of this agent", async t => {
+  const [vendor, acme] = await Promise.all([cluster(t, 'vendor'), cluster(t, 'acme')])
+  await acme.must('accept - --name vendor', await vendor.must('invite acme'))
+  await vendor.trusts('acme')
+  await vendor.must('invite acme --new-keys')
+  const { stdout } = await vendor.run(`status --http-addr ${vendor.url}`)
+  t.match(stdout, 'and then "isthmus accept FILE --renew".')
+})

@@ -56,6 +56,10 @@ await t.test('a followed directory', { skip: needsLinux('further loopback addres
     t.ok(await trusts(newCa), 'the new CA stays')
   })
 
+  await t.test('offboard names the file that lists a share of the peer', async t => {
+    t.match((await vendor.run('peering offboard --name acme --dry-run')).stderr, /Warning: \S*acme\.yaml lists box for host@acme/)
+  })
+
   await t.test('a misnamed file is reported, and its share is withdrawn', async t => {
     renameSync(join(current, 'acme.yaml'), join(current, 'acme.YAML'))
     await until('the share is withdrawn', async () => (await sharedPaths()) === '')

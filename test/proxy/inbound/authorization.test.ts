@@ -84,6 +84,8 @@ t.test("a caller of the own cluster is told which rule denied him; a peer's is n
   ])
   await until(async () => (await near('/yes')).status === 200)
   t.same(await brief(near('/no')), [403, 'shop => api, permission 0'])
+  t.equal((await near('/no')).headers['x-isthmus-refusal'], 'reason=intention&rule=shop+%3D%3E+api&permission=0', 'also in fields')
+  t.equal((await far('/no')).headers['x-isthmus-refusal'], undefined, 'which a peer does not get')
   t.same(await brief(far('/yes')), [200, undefined])
   t.same(await brief(far('/no')), [403, undefined])
   intentions([{ name: 'other', action: 'allow' }])

@@ -61,6 +61,8 @@ export interface DecodeIssue {
   message: string
   /** Set if the schema does not know this key. */
   unknownKey?: string
+  /** Set if the value is not a valid duration. */
+  isOfDuration?: boolean
 }
 
 export type Decoded<T> = { ok: true; value: T } | { ok: false; issues: DecodeIssue[] }
@@ -241,12 +243,12 @@ function durationCodec(print: 'text' | 'nanoseconds'): Codec {
       if (typeof input === 'number') {
         if (weak !== 'blocks' || input === 0 || Math.abs(input) >= 1e6) return nanoseconds(input, path, issues)
         // A number this small in a file was probably meant as seconds.
-        issues.push({ path, message: `time: missing unit in duration "${input}"; write "${input}s" for seconds` })
+        issues.push({ path, message: `time: missing unit in duration "${input}"; write "${input}s" for seconds`, isOfDuration: true })
         return undefined
       }
       if (input === '' || input === null) return undefined
       const ms = typeof input === 'string' ? parseDuration(input) : undefined
-      if (ms === undefined) issues.push({ path, message: `time: invalid duration ${JSON.stringify(input)}` })
+      if (ms === undefined) issues.push({ path, message: `time: invalid duration ${JSON.stringify(input)}`, isOfDuration: true })
       return ms
     },
     encode: value => (print === 'text' ? formatDuration(value as number) : Math.round((value as number) * 1e6)),
@@ -256,7 +258,7 @@ function durationCodec(print: 'text' | 'nanoseconds'): Codec {
 /** Go stores whole nanoseconds in 64 bits. */
 function nanoseconds(input: number, path: string, issues: DecodeIssue[]): number | undefined {
   if (Math.abs(input) < 2 ** 63) return Math.trunc(input) / 1e6
-  issues.push({ path, message: `time: invalid duration ${input}` })
+  issues.push({ path, message: `time: invalid duration ${input}`, isOfDuration: true })
   return undefined
 }
 

@@ -179,6 +179,8 @@ export type NodeSet = z.infer<typeof NodeSet>
 export const NodeSetReply = z.object({
   /** The reason for each refused service or check, by id. They are tried again with the next set. */
   refused: z.record(z.string(), z.string()).default({}),
+  /** The ids in `refused` whose ACL token is unknown or lacks a permission. Earlier servers do not send it. */
+  denied: z.array(z.string()).optional(),
   /** The catalog's index once this set is applied. */
   index: z.number().int(),
 })

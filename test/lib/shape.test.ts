@@ -107,9 +107,9 @@ t.test('null is "not given" everywhere', t => {
 t.test('all problems are told at once, each with its path', t => {
   t.same(issues({ ID: 'a', Nmae: 'x', Checks: [{ Interval: 'soon' }, { Bad: 1 }], Timeout: [] }), [
     { path: 'Nmae', message: 'unknown key "Nmae"', unknownKey: 'Nmae' },
-    { path: 'Checks[0].Interval', message: 'time: invalid duration "soon"' },
+    { path: 'Checks[0].Interval', message: 'time: invalid duration "soon"', isOfDuration: true },
     { path: 'Checks[1].Bad', message: 'unknown key "Bad"', unknownKey: 'Bad' },
-    { path: 'Timeout', message: 'time: invalid duration []' },
+    { path: 'Timeout', message: 'time: invalid duration []', isOfDuration: true },
   ])
   t.same(
     issues({ ID: 1, Port: 70_000, Meta: { a: 1 }, Checks: [{ CheckID: 5 }] }).map(({ path }) => path),
@@ -138,12 +138,14 @@ t.test('a number is nanoseconds; in a file one that was meant as seconds is refu
     [5, 1.9, 1e10, 0].map(each => timeoutOf(each, false)),
     [0.000_005, 0.000_001, 10_000, 0],
   )
-  t.same(timeoutOf(1e300, false), [{ path: 'Timeout', message: 'time: invalid duration 1e+300' }])
+  t.same(timeoutOf(1e300, false), [{ path: 'Timeout', message: 'time: invalid duration 1e+300', isOfDuration: true }])
   t.same(
     [1e10, 0].map(each => timeoutOf(each, true)),
     [10_000, 0],
   )
-  t.same(timeoutOf(10, true), [{ path: 'Timeout', message: 'time: missing unit in duration "10"; write "10s" for seconds' }])
+  t.same(timeoutOf(10, true), [
+    { path: 'Timeout', message: 'time: missing unit in duration "10"; write "10s" for seconds', isOfDuration: true },
+  ])
   t.end()
 })
 

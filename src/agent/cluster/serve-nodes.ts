@@ -188,8 +188,7 @@ function servePartition(
       const set = parsed(NodeSet, body)
       const reply = await records.apply(set, from)
       for (const { service } of set.services)
-        if (/Permission denied|ACL not found/.test(reply.refused[service.id] ?? ''))
-          traffic.refusals.noteRegistration(set.node.node, service)
+        if (reply.denied?.includes(service.id)) traffic.refusals.noteRegistration(set.node.node, service)
       // Agents before format 8 do not collect their changes, which would otherwise stay forever.
       await collectPending(
         from.name,

@@ -160,8 +160,10 @@ function notHere(partition: string, { config }: AgentParts): MeshError {
 }
 
 function noRights({ accessorId }: Resolved, partition: string): MeshError {
-  const who = accessorId === anonymousAccessorId ? 'anonymous token' : `token with AccessorID '${accessorId}'`
-  return new MeshError('permission-denied', `Permission denied: ${who} lacks permission in partition ${JSON.stringify(partition)}`)
+  const isAnonymous = accessorId === anonymousAccessorId
+  const who = isAnonymous ? 'anonymous token' : `token with AccessorID '${accessorId}'`
+  const text = `Permission denied: ${who} lacks permission in partition ${JSON.stringify(partition)}`
+  return new MeshError('permission-denied', text, isAnonymous ? { reason: 'token-required' } : {})
 }
 
 function ofCluster({ accessorId, partition }: Resolved): MeshError {

@@ -233,7 +233,7 @@ function issueText(issue: DecodeIssue, texts: BodyTexts): string {
       texts.namespaceHint && issue.unknownKey.toLowerCase() === 'namespace' ? ' - Namespaces are a Consul Enterprise feature' : ''
     return newerFeatureProblem(issue.path) ?? `json: unknown field ${JSON.stringify(issue.unknownKey)}${hint}`
   }
-  if (issue.message.startsWith('time: ')) return issue.message
+  if (issue.isOfDuration) return issue.message
   return `json: cannot unmarshal ${issue.path === '' ? 'the body' : issue.path}: ${issue.message}`
 }
 

@@ -8,7 +8,7 @@ import { BlockList } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { TLSSocket } from 'node:tls'
 import { noCommandsHeader } from '../../lib/text/commands-header.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { messageOf, MeshError } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { parseNetwork } from '../../lib/net/network.ts'
 import { type Origin, originText } from '../../lib/net/origin.ts'
@@ -214,7 +214,7 @@ class ApiServer {
       if (value.kind === 'stream') this.#pending.remove(response)
       send(response, value, {
         request,
-        common: route?.unregistered ? { Vary: 'Accept-Encoding' } : this.#commonHeaders(routed.origin),
+        common: route?.unregistered ? { Vary: 'Accept-Encoding' } : this.#commonHeaders(routed.origin, value),
         pretty: this.#agent.config.dev || (query?.has('pretty') ?? false),
         compress: route?.plain !== true,
         timeoutMs: this.#limits.answerTimeoutMs,
@@ -246,10 +246,11 @@ class ApiServer {
   }
 
   /** Computed for each response, because the default policy changes with the ACL mode. */
-  #commonHeaders(origin: Origin): Record<string, string> {
+  #commonHeaders(origin: Origin, reply: Reply): Record<string, string> {
     return {
       ...this.#common,
-      ...noCommandsHeader,
+      // The leader may run an earlier release, which a client recognizes by the absence of this header.
+      ...(reply.kind !== 'passed-on' && noCommandsHeader),
       ...(this.#dispatcher.translatesWan(origin) && { 'X-Consul-Translate-Addresses': 'true' }),
       'X-Consul-Default-Acl-Policy': this.#agent.acl.defaultPolicy,
     }
@@ -275,15 +276,16 @@ class ApiServer {
       )
     // Close the connection, because the rest of an oversized body is left unread.
     if (status === 413) response.setHeader('Connection', 'close')
+    const lacksToken = explained instanceof MeshError && explained.reason === 'token-required'
     const read = route?.method === 'GET' && route.agentLocal !== true && status === 500
-    return text(isLocal(origin, request.headers) ? this.#withTokenFile(body) : body, status, {
+    return text(lacksToken && isLocal(origin, request.headers) ? this.#withTokenFile(body) : body, status, {
       ...(read && failedMeta),
       ...errorHeaders(explained),
     })
   }
 
   #withTokenFile(body: string): string {
-    if (this.#managementTokenFile === undefined || !body.includes('anonymous token lacks permission')) return body
+    if (this.#managementTokenFile === undefined) return body
     return `${body} This agent keeps a management token in ${this.#managementTokenFile}.`
   }
 }

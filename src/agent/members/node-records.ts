@@ -81,7 +81,7 @@ export class NodeRecords {
         member.name === node.node && tables.node(node.node).value?.id === '' && tables.checkOf(node.node, livenessId) !== undefined
       const reserved = boundProblem(member, node.node) ?? (isErased ? undefined : nameProblem(tables, node.node, from.id))
       if (reserved !== undefined) throw new MeshError('conflict', reserved)
-      const { refused, ...change } = this.#difference.of(set, node)
+      const { refused, denied, ...change } = this.#difference.of(set, node)
       change.deregister.push(...this.#formerNames(from.id, node.node))
       const isSame = change.register.length === 0 && change.deregister.length === 0 && member.name === node.node
       // After a gap in the sequence, an older set with other contents may still be in flight through another server. Store this position,
@@ -100,7 +100,7 @@ export class NodeRecords {
         this.#difference.written(change)
       }
       this.#newest.set(from.id, { epoch, sequence })
-      return { refused, index: this.#options.tables.revision }
+      return { refused, denied, index: this.#options.tables.revision }
     })
   }
 

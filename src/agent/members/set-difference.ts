@@ -9,7 +9,7 @@ import { isGranted, refusalOf, type Permission } from '../../mesh/acl/permission
 import { checkPermissions, servicePermissions } from '../../mesh/acl/service-permissions.ts'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
-import type { NodeSet } from '../../wire/node-link.ts'
+import type { NodeSet, NodeSetReply } from '../../wire/node-link.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Catalog, RegisterRequest } from '../catalog/catalog.ts'
 import { livenessCheck, livenessId } from '../catalog/liveness-check.ts'
@@ -27,8 +27,7 @@ export interface NodeChange {
   deregister: { node: string; serviceId?: string; checkId?: string }[]
 }
 
-/** The reason for each refused service or check, by id. */
-type Refused = Record<string, string>
+type Refusals = Pick<NodeSetReply, 'refused'> & { denied: string[] }
 
 /** The outcome for one service. `kept` means that its change is refused, and the catalog retains the earlier version. */
 type Outcome = 'same' | 'changed' | 'kept' | 'refused'
@@ -48,10 +47,10 @@ export class SetDifference {
   }
 
   /** Returns the catalog changes for a set. `node` is the registration of the node itself, with the id of its certificate. */
-  of(set: Pick<NodeSet, 'services' | 'checks' | 'checkTokens'>, node: RegisterRequest): NodeChange & { refused: Refused } {
+  of(set: Pick<NodeSet, 'services' | 'checks' | 'checkTokens'>, node: RegisterRequest): NodeChange & Refusals {
     const { tables, catalog } = this.#options
     const name = node.node
-    const refused: Refused = {}
+    const { refused, denied }: Refusals = { refused: {}, denied: [] }
     const register: RegisterRequest[] = []
     const about = { ...node, check: livenessCheck(true) }
     if (!catalog.isRegistered(about)) register.push(about)
@@ -70,6 +69,7 @@ export class SetDifference {
       const judged = this.#judge(service, current, token, node)
       if (judged === 'changed') changed.set(given.id, { service, checks: [] })
       if (typeof judged === 'object') refused[given.id] = judged.problem
+      if (typeof judged === 'object' && judged.isDenied) denied.push(given.id)
       const isKept = current?.service === service.service
       outcomes.set(given.id, typeof judged !== 'object' ? judged : isKept ? 'kept' : 'refused')
     }
@@ -95,6 +95,7 @@ export class SetDifference {
         const problem = this.#denialOf(checkPermissions(name, service?.service), token, name)
         if (problem !== undefined) {
           refused[checkId] = problem
+          denied.push(checkId)
           continue
         }
       }
@@ -106,7 +107,7 @@ export class SetDifference {
     }
     for (const each of changed.values()) register.push({ ...node, ...each })
     if (changedChecks.length > 0) register.push({ ...node, checks: changedChecks })
-    return { register, deregister: this.#gone(name, outcomes, taken), refused }
+    return { register, deregister: this.#gone(name, outcomes, taken), refused, denied }
   }
 
   /** Call this once a change is written. It caches the digests, so that later reports are compared quickly. */
@@ -136,7 +137,7 @@ export class SetDifference {
     current: NodeService | undefined,
     token: string,
     node: RegisterRequest,
-  ): 'same' | 'changed' | { problem: string } {
+  ): 'same' | 'changed' | { problem: string; isDenied?: boolean } {
     try {
       if (this.#isSame(current, service, () => ({ ...node, service }))) return 'same'
     } catch (error) {
@@ -150,7 +151,7 @@ export class SetDifference {
       return { problem: `its registration is longer than ${maxServiceLength} characters; shorten it` }
     }
     const problem = this.#denialOf(servicePermissions(service), token, node.node)
-    return problem === undefined ? 'changed' : { problem }
+    return problem === undefined ? 'changed' : { problem, isDenied: true }
   }
 
   #denialOf(needed: readonly Permission[], token: string, node: string): string | undefined {

@@ -84,7 +84,7 @@ export function isCutShort(text: string): boolean {
     JSON.parse(json)
     return false
   } catch (error) {
-    return json.startsWith('{') && goJsonError(json, error) === 'unexpected end of JSON input'
+    return json.startsWith('{') && unexpectedChar(json, error) === undefined
   }
 }
 
@@ -191,13 +191,20 @@ function typeError(value: unknown, field: string, type: string): string {
     : `json: cannot unmarshal ${is} into Go struct field ${field} of type ${type}`
 }
 
-/** Converts a JSON syntax error of V8 to Go's text. */
-function goJsonError(json: string, error: unknown): string {
+/** Returns the character that a JSON syntax error of V8 is about, or undefined if the input ends too early. */
+function unexpectedChar(json: string, error: unknown): string | undefined {
   const message = error instanceof Error ? error.message : ''
+  if (/end of JSON|Unterminated/.test(message)) return undefined
   const position = /at position (\d+)/.exec(message)?.[1]
   const token = /token '?(.)'?,/su.exec(message)?.[1]
-  const char = position === undefined ? (token ?? json.trimStart()[0]) : json[Number(position)]
-  if (/end of JSON|Unterminated/.test(message) || char === undefined) return 'unexpected end of JSON input'
+  return position === undefined ? (token ?? json.trimStart()[0]) : json[Number(position)]
+}
+
+/** Converts a JSON syntax error of V8 to Go's text. */
+function goJsonError(json: string, error: unknown): string {
+  const char = unexpectedChar(json, error)
+  if (char === undefined) return 'unexpected end of JSON input'
+  const message = error instanceof Error ? error.message : ''
   const where = /after property value/.test(message)
     ? 'after object key:value pair'
     : /after array element/.test(message)

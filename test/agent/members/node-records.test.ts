@@ -62,7 +62,7 @@ t.test('a first set is one transaction, and a changed check another with the che
   const made = await scene(t)
   const from = await made.admit('App-1')
   const before = made.store.revision
-  t.strictSame(await made.records.apply(nodeSet('App-1', [1, 1], web), from), { refused: {}, index: before + 1 })
+  t.strictSame(await made.records.apply(nodeSet('App-1', [1, 1], web), from), { refused: {}, denied: [], index: before + 1 })
   t.strictSame(shown(made, 'app-1'), [
     'App-1 10.0.0.1',
     'web = web:80 [v1]',
@@ -257,7 +257,7 @@ t.test('services need the permission of their tokens; what is refused is named, 
     { id: 'bad', service: 'bad', port: 70_000, token: 'bad' },
   ]
   const checks = [{ checkId: 'db-up', serviceId: 'db' }, { checkId: 'lost', serviceId: 'nowhere' }, { checkId: 'disk' }]
-  const { refused } = await made.records.apply(nodeSet('app-1', [1, 1], { services, checks }), from)
+  const { refused, denied } = await made.records.apply(nodeSet('app-1', [1, 1], { services, checks }), from)
   t.match(refused, {
     db: /^Permission denied: token with AccessorID 'of-web' lacks permission 'service:write' on "db"/,
     api: 'ACL not found',
@@ -267,6 +267,7 @@ t.test('services need the permission of their tokens; what is refused is named, 
     lost: 'its service "nowhere" is not registered',
   })
   t.equal(Object.keys(refused).length, 6)
+  t.strictSame(denied, ['db', 'api'], 'the services that lack a permission are listed')
   t.strictSame(
     noted,
     ['of-web db true', ' api true'].map(each => each.replace(' api', ' ')),

@@ -103,7 +103,7 @@ export class Reporter {
         const reply = NodeSetReply.parse(JSON.parse((await link.call(nodeApi.records, Buffer.from(JSON.stringify(set)))).toString('utf8')))
         this.#known = sequence
         this.#wasAccepted = true
-        this.#warnOf(reply.refused)
+        this.#warnOf(reply)
         this.#answer(sequence)
       }
     } catch (error) {
@@ -124,11 +124,14 @@ export class Reporter {
     }
   }
 
-  #warnOf(refused: Readonly<Record<string, string>>): void {
+  #warnOf({ refused, denied }: NodeSetReply): void {
     const before = JSON.stringify(this.#refused)
     this.#refused = refused
     if (JSON.stringify(refused) === before || Object.keys(refused).length === 0) return
-    const lacksToken = Object.values(refused).some(reason => /^(?:Permission denied|ACL not found)/.test(reason))
+    // An earlier server sends no `denied`, so its reasons are read instead.
+    const lacksToken = denied
+      ? denied.length > 0
+      : Object.values(refused).some(reason => /^(?:Permission denied|ACL not found)/.test(reason))
     this.#options.logger.warn(
       {
         refused,

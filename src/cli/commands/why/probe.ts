@@ -62,6 +62,8 @@ interface Outcome {
   isTimeout?: boolean
   /** True if the sidecar accepted a TCP connection, and then closed it without data. */
   isClosed?: boolean
+  /** True if a sidecar has answered that it cannot connect to its application or an endpoint. */
+  isUnconnected?: boolean
   /** Where the request went, if not to the upstream listener. */
   at?: string
 }
@@ -166,7 +168,11 @@ async function refusedHost(
 }
 
 /** Finds the cause of an unreachable call in the results of the handshakes. */
-function causeOf({ text, isTimeout, isClosed }: Outcome, endpoints: readonly EndpointProbe[], report: WhyReport): Cause | undefined {
+function causeOf(
+  { isTimeout, isClosed, isUnconnected }: Outcome,
+  endpoints: readonly EndpointProbe[],
+  report: WhyReport,
+): Cause | undefined {
   // While one endpoint works, calls avoid the broken ones. The exception is an endpoint that only loses large packets, so only that fault
   // can then explain a timeout.
   const hasWorking = endpoints.some(each => each.code === undefined)
@@ -183,7 +189,7 @@ function causeOf({ text, isTimeout, isClosed }: Outcome, endpoints: readonly End
   const app = apps.length === 1 ? `the app at ${apps[0]}` : 'the app'
   if (isClosed && report.verdict !== 'deny')
     return { text: `the sidecar answers, so ${app} is down or closes the connection, or a sidecar denies or limits the call` }
-  return text.endsWith(appFailure) ? { code: 'app-unreachable', text: `the sidecar answers, but cannot reach ${app}` } : undefined
+  return isUnconnected ? { code: 'app-unreachable', text: `the sidecar answers, but cannot reach ${app}` } : undefined
 }
 
 /** Compares the live verdict with the verdict that the agent predicted. An undecided prediction does not count as a difference. */
@@ -327,7 +333,7 @@ function answered(status: number, body: string, denial: string, refusal: string 
   if (status === 403 && body === 'RBAC: access denied') return { verdict: 'deny', text, status }
   if (status === 400 && reason === 'malformed-path') return { verdict: 'deny', text, status }
   if (status === 503 && /^(?:no healthy upstream$|upstream connect error)/.test(body))
-    return { verdict: 'unreachable', text: `${text}: ${body}`, status }
+    return { verdict: 'unreachable', text: `${text}: ${body}`, status, isUnconnected: body.endsWith(appFailure) }
   if ((status === 504 && body === timeout) || denial === encodeURI(timeout))
     return { verdict: 'unreachable', text: `${text}: the request timed out`, status, isTimeout: true }
   if (status === 429 && reason === 'rate-limited') return { verdict: 'allow', text: `${text}: ${body}`, status }

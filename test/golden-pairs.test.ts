@@ -13,6 +13,7 @@ import { configEntryName, normaliseConfigEntry } from '../src/mesh/validation/co
 import { chooseSplit, compileRouting, rewritten, route, type ResolverPlan } from '../src/mesh/routing/routing.ts'
 import { statuses } from '../src/agent/http/errors.ts'
 import { chainEntries, entryOf } from './support/chain-entries.ts'
+import { consulsPart } from './support/golden-http.ts'
 import { catalogScene, type CatalogScene } from './support/scenes/catalog-scene.ts'
 
 interface Pair {
@@ -73,7 +74,7 @@ async function configWrite(given: Record<string, unknown>, { configEntries }: Ca
   const parsed = parseConfigEntry(given)
   if (!parsed.ok) {
     const text = parsed.code === 'bad-request' ? `Request decoding failed: ${parsed.text}` : parsed.text
-    return { status: statuses[parsed.code], text: text.trimEnd() }
+    return { status: statuses[parsed.code], text: consulsPart(text).trimEnd() }
   }
   const name = configEntryName(normaliseConfigEntry(parsed.value))
   try {
@@ -81,7 +82,8 @@ async function configWrite(given: Record<string, unknown>, { configEntries }: Ca
     await configEntries.delete(parsed.value.kind, name)
     return { status: 200, text: String(written) }
   } catch (error) {
-    if (error instanceof MeshError) return { status: statuses[error.code], text: error.message.replace(/\n+/g, '\n').trimEnd() }
+    if (error instanceof MeshError)
+      return { status: statuses[error.code], text: consulsPart(error.message).replace(/\n+/g, '\n').trimEnd() }
     throw error
   }
 }

@@ -2,6 +2,7 @@
  * Replays recorded HTTP requests against an agent and compares the responses. Ids, indexes, times and certificates are ignored. If a request contains a value
  * of an earlier response, such as `?cas=129`, our value is used instead.
  */
+import { noNamespaces } from '../../src/mesh/names/partition-name.ts'
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { request as httpRequest } from 'node:http'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -203,7 +204,7 @@ function parsed(answer: RawAnswer, recorded: Recorded): unknown {
   // The bytes differ in each run: compare only whether there are any.
   if (recorded.response.binary_length !== undefined) return answer.body.length > 0 ? recorded.response.binary_length : 0
   const text = answer.body.toString()
-  return (answer.headers['content-type'] ?? '').startsWith('application/json') ? (JSON.parse(text) as unknown) : text
+  return (answer.headers['content-type'] ?? '').startsWith('application/json') ? (JSON.parse(text) as unknown) : consulsPart(text)
 }
 
 function kept(headers: Record<string, string>, status: number): Record<string, string> {
@@ -304,4 +305,9 @@ class Normalizer {
       .replace(/\bpri-[a-z0-9]+\b/g, 'pri')
       .replace(/\b240\.0\.\d+\.\d+\b/g, 'virtual')
   }
+}
+
+/** Removes what isthmus adds after Consul's words when it refuses a namespace. */
+export function consulsPart(text: string): string {
+  return text.replaceAll(noNamespaces, '')
 }

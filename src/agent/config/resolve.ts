@@ -217,7 +217,10 @@ function withoutWildcards(file: FileConfig, warnings: string[]): FileConfig {
 /** Throws if a setting needs a feature that is not supported, and the agent would be insecure or useless without it. */
 function refuseMissing({ segment, segments }: UnservedConfig): void {
   if (segment || segments?.some(each => each.name))
-    throw new MeshError('unsupported', 'segments: network segments are a feature of Consul Enterprise and not supported; leave the key out')
+    throw new MeshError(
+      'unsupported',
+      'segments: network segments are a feature of Consul Enterprise that isthmus lacks; leave the key out',
+    )
 }
 
 function without<T extends object, Key extends string>(settings: T, keys: Record<Key, unknown>): Omit<T, Key> {

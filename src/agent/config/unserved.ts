@@ -19,7 +19,7 @@ const gossip = 'agents do not gossip'
 const joined = 'an agent that joins always gets a certificate, with the id of its node'
 const federation = 'there is no WAN federation; connect clusters by peering'
 const former = 'a legacy alias of the current key'
-const enterprise = 'it is a setting of Consul Enterprise'
+const enterprise = 'it is a setting of Consul Enterprise, for a feature that isthmus lacks'
 const ui = 'the web UI is built in, and gets its figures from the proxies'
 const timing = 'it cannot be set'
 const version = 'the version is that of the program'
@@ -217,7 +217,10 @@ const enterpriseKeys = {
   reporting: noted(block({ license: block({ enabled: flag }), snapshotRetentionTime: span }), enterprise),
   segment: noted(text, enterprise, ''),
   segments: noted(z.array(block({ advertise: text, bind: text, name: text, port: whole, rpcListener: flag })), enterprise),
-  snapshotAgent: noted(anything, 'the snapshot agent is a program of Consul Enterprise; run "isthmus snapshot save" by a timer'),
+  snapshotAgent: noted(
+    anything,
+    'the snapshot agent is a program of Consul Enterprise that isthmus lacks; run "isthmus snapshot save" by a timer',
+  ),
   cloud: noted(
     block({ resourceId: text, clientId: text, clientSecret: text, hostname: text, authUrl: text, scadaAddress: text }),
     "it connects to the cloud service of Consul's makers",

@@ -2,6 +2,7 @@
  * Parses what all endpoints read from a request: query, datacenter, namespace, consistency mode, token and JSON body. Errors name the
  * invalid parameter.
  */
+import { noNamespaces } from '../../mesh/names/partition-name.ts'
 import type { IncomingMessage } from 'node:http'
 import * as z from 'zod'
 import { parseDuration } from '../../lib/duration.ts'
@@ -85,12 +86,13 @@ export function tokenOf(query: Query, headers: IncomingMessage['headersDistinct'
   return ''
 }
 
+const namespaceHint = ` - Namespaces are a Consul Enterprise feature${noNamespaces}`
+
 /** Refuses namespaces other than `default`, in the words of Consul's community edition. */
 export function refuseNamespace(query: Query, headers: IncomingMessage['headers']): void {
   const isOther = (name: unknown) => Boolean(name) && name !== 'default'
-  if (isOther(query.get('ns'))) throw badRequest('Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature')
-  if (isOther(headers['x-consul-namespace']))
-    throw badRequest('Invalid header: "X-Consul-Namespace" - Namespaces are a Consul Enterprise feature')
+  if (isOther(query.get('ns'))) throw badRequest(`Invalid query parameter: "ns"${namespaceHint}`)
+  if (isOther(headers['x-consul-namespace'])) throw badRequest(`Invalid header: "X-Consul-Namespace"${namespaceHint}`)
 }
 
 /** The admin partition in the query, or else in the header, in lower case; empty for none. */
@@ -229,8 +231,7 @@ export function decodeBody<S extends z.ZodType>(body: Buffer, schema: S, texts: 
 
 function issueText(issue: DecodeIssue, texts: BodyTexts): string {
   if (issue.unknownKey !== undefined) {
-    const hint =
-      texts.namespaceHint && issue.unknownKey.toLowerCase() === 'namespace' ? ' - Namespaces are a Consul Enterprise feature' : ''
+    const hint = texts.namespaceHint && issue.unknownKey.toLowerCase() === 'namespace' ? namespaceHint : ''
     return newerFeatureProblem(issue.path) ?? `json: unknown field ${JSON.stringify(issue.unknownKey)}${hint}`
   }
   if (issue.isOfDuration) return issue.message

@@ -2,6 +2,7 @@
  * Config entries: settings for a whole admin partition. This file has the schema of each kind and parses entries; rules between fields are in
  * config-entry-check.ts.
  */
+import { noNamespaces } from '../names/partition-name.ts'
 import * as z from 'zod'
 import { multiError, type ErrorCode } from '../../lib/errors.ts'
 import { decode, duration, type DecodeIssue } from '../../lib/shape.ts'
@@ -227,7 +228,7 @@ function decodeText(issues: readonly DecodeIssue[], kind: string): string {
   return multiError(
     issues.map(({ path }) => {
       const enterprise = path.toLowerCase().endsWith('namespace')
-        ? ', namespaces are a consul enterprise feature'
+        ? `, namespaces are a consul enterprise feature${noNamespaces}`
         : /\.partition$/i.test(path)
           ? ', which cannot name another partition'
           : ''

@@ -20,6 +20,9 @@ export function partitionNameProblem(name: string): string | undefined {
   return `${JSON.stringify(name.slice(0, 80))} is not a partition name; use up to 63 lower-case letters, digits and dashes, with a letter first and no dash last`
 }
 
+/** Follows Consul's own words in each refusal of a namespace, because those words suggest an edition that has namespaces. */
+export const noNamespaces = '; isthmus has no namespaces: leave the namespace out, or use an admin partition'
+
 /** Files that were written for Consul Enterprise name the namespace `default`, which is the only one. */
 export function isDefaultNamespace(key: string, value: unknown): boolean {
   return key.toLowerCase() === 'namespace' && value === 'default'

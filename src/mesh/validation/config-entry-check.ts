@@ -16,7 +16,7 @@ import type { Route } from '../config/routing-entry.ts'
 import { checkSamenessGroup } from '../config/sameness-group.ts'
 import { checkResolver, checkRouter, checkSplitter, failoverPolicyProblem, localityProblem } from './routing-entry-check.ts'
 import { partitionProblem, withoutOwnPartition } from '../config/entry-partition.ts'
-import { defaultPartition } from '../names/partition-name.ts'
+import { noNamespaces, defaultPartition } from '../names/partition-name.ts'
 import { normalizationProblem } from '../match/normalization.ts'
 import { guestDomainProblem } from '../names/guest-names.ts'
 
@@ -242,7 +242,7 @@ function checkExportedServices(entry: ExportedServices, own: string): string | u
   if (meta !== undefined) return meta
   for (const [i, { name, namespace, consumers }] of entry.services.entries()) {
     if (name === '') return `Services[${i}]: service name cannot be empty`
-    if (namespace && namespace !== 'default') return `Services[${i}]: Setting Namespace requires Consul Enterprise`
+    if (namespace && namespace !== 'default') return `Services[${i}]: Setting Namespace requires Consul Enterprise${noNamespaces}`
     if (consumers.length === 0) return `Services[${i}]: must have at least one consumer`
     for (const [j, { peer, partition, samenessGroup }] of consumers.entries()) {
       const at = `Services[${i}].Consumers[${j}]`

@@ -22,7 +22,7 @@ import {
   type ServiceSplitter,
 } from '../config/routing-entry.ts'
 import { partitionProblem } from '../config/entry-partition.ts'
-import { otherPartition, partitionOf } from '../names/partition-name.ts'
+import { noNamespaces, otherPartition, partitionOf } from '../names/partition-name.ts'
 
 export function checkResolver(entry: ServiceResolver, own: string): string | undefined {
   if (entry.name === '') return 'Name is required'
@@ -74,7 +74,7 @@ function foreignSubset(entry: ServiceResolver, { service = '', serviceSubset = '
 
 /** A service of another partition is dialled as exported: that partition chooses the subset. */
 function tenancyProblem({ namespace = '', partition, peer, serviceSubset }: FailoverTarget, own: string): string | undefined {
-  if (namespace !== '' && namespace !== 'default') return 'Setting Namespace requires Consul Enterprise'
+  if (namespace !== '' && namespace !== 'default') return `Setting Namespace requires Consul Enterprise${noNamespaces}`
   if (otherPartition(partition, own) === undefined) return undefined
   if (peer) return 'Peer cannot be set with Partition'
   if (serviceSubset)

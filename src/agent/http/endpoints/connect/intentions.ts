@@ -24,7 +24,7 @@ import { decodeBody } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { requireConnect } from './connect.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../../needs.ts'
-import { defaultPartition, otherPartition } from '../../../../mesh/names/partition-name.ts'
+import { noNamespaces, defaultPartition, otherPartition } from '../../../../mesh/names/partition-name.ts'
 import { observedServices } from '../../../catalog/observed-services.ts'
 import { callingPartitions } from '../../../catalog/partition-exports.ts'
 import { droppedFieldNotes } from '../../../../mesh/validation/dropped-fields.ts'
@@ -251,7 +251,8 @@ function refuseNamespaces(request: IntentionRequest): void {
     ['SourceNS', request.sourceNs],
     ['DestinationNS', request.destinationNs],
   ] as const) {
-    if (value && value !== 'default') throw badRequest(`Invalid ${field}(${value}): Namespaces is a Consul Enterprise feature`)
+    if (value && value !== 'default')
+      throw badRequest(`Invalid ${field}(${value}): Namespaces is a Consul Enterprise feature${noNamespaces}`)
   }
 }
 

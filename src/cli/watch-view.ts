@@ -19,6 +19,7 @@ export interface WatchParameters {
   passingonly?: boolean
   state?: string
   name?: string
+  peer?: string
   filter?: string
 }
 
@@ -61,18 +62,18 @@ export const views: Record<string, (flags: WatchParameters) => View> = {
     takes: ['prefix'],
     shown: answer => (answer as Pair[] | undefined)?.map(pair),
   }),
-  services: () => ({ path: '/v1/catalog/services', takes: [] }),
-  nodes: () => ({ path: '/v1/catalog/nodes', takes: [] }),
+  services: ({ peer }) => ({ path: '/v1/catalog/services', query: { peer }, takes: ['peer'] }),
+  nodes: ({ peer }) => ({ path: '/v1/catalog/nodes', query: { peer }, takes: ['peer'] }),
   service: flags => ({
     path: apiPath`/v1/health/service/${needed(flags.service, 'service')}`,
-    query: { tag: flags.tag, passing: flags.passingonly ? '1' : undefined },
-    takes: ['service', 'tag', 'passingonly'],
+    query: { tag: flags.tag, passing: flags.passingonly ? '1' : undefined, peer: flags.peer },
+    takes: ['service', 'tag', 'passingonly', 'peer'],
   }),
   checks: flags => {
-    const { service, state } = flags
+    const { service, state, peer } = flags
     if (service !== undefined && state !== undefined) throw new UserError('Cannot specify service and state')
     const path = service === undefined ? apiPath`/v1/health/state/${state ?? 'any'}` : apiPath`/v1/health/checks/${service}`
-    return { path, takes: ['service', 'state'] }
+    return { path, query: { peer }, takes: ['service', 'state', 'peer'] }
   },
   event: flags => ({ path: '/v1/event/list', query: { name: flags.name }, takes: ['name'], newPart: newEvents }),
   problems: flags => {
@@ -95,7 +96,7 @@ function newEvents(answer: unknown, before: unknown): unknown {
   return fresh.length > 0 ? fresh : undefined
 }
 
-const parameters = ['key', 'prefix', 'service', 'tag', 'passingonly', 'state', 'name'] as const
+const parameters = ['key', 'prefix', 'service', 'tag', 'passingonly', 'state', 'name', 'peer'] as const
 
 export function viewOf(flags: WatchParameters): View {
   const { type } = flags

@@ -1,10 +1,11 @@
-/** `isthmus catalog`: lists datacenters, nodes and services. */
+/** `isthmus catalog`: lists datacenters, nodes and services, also those that a peer exports. */
 import type { Command } from 'commander'
 import { apiPath } from '../../api-client/api-path.ts'
 import { doing } from '../../api-client/errors.ts'
-import { agentCommand, collectPairs, say, table } from '../command.ts'
+import { agentCommand, type AgentCall, collectPairs, say, table } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { sayNone } from '../hidden-records.ts'
+import { KnownNames, printNotes } from '../known-names.ts'
 
 interface NodeView {
   ID: string
@@ -24,6 +25,7 @@ interface NodeFlags {
   service?: string
   filter?: string
   near?: string
+  peer?: string
   nodeMeta?: Record<string, string>
 }
 
@@ -39,14 +41,15 @@ export function registerCatalog(program: Command, context: CliContext): void {
 
 function registerNodes(catalog: Command, context: CliContext): void {
   agentCommand<NodeFlags>(catalog, 'nodes', 'List the nodes', context, async call => {
-    const { service, filter, detailed, near } = call.flags
+    const { service, filter, detailed, near, peer } = call.flags
     const path = service ? apiPath`/v1/catalog/service/${service}` : '/v1/catalog/nodes'
     const query = {
       filter: [filter, ...metaFilters(call.flags, service ? 'NodeMeta' : 'Meta')].filter(Boolean).join(' and ') || undefined,
       near,
+      peer,
     }
     const found = await doing('listing nodes', call.client.json<NodeView[]>('GET', path, { query }))
-    if (found.length === 0) return sayNone(call, 'No nodes match the given query - try expanding your search.')
+    if (found.length === 0) return sayNoMatch(call, 'nodes')
     const nodes = [...new Map(found.map(node => [node.Node, node])).values()].sort((a, b) => (a.Node < b.Node ? -1 : 1))
     const partition = nodes[0]!.Partition === undefined ? [] : [nodes[0]!.Partition]
     const head = ['Node', 'ID', 'Address', ...partition.map(() => 'Partition'), 'DC']
@@ -57,31 +60,38 @@ function registerNodes(catalog: Command, context: CliContext): void {
   })
     .option('--detailed', 'show full IDs, tagged addresses and metadata')
     .option('--near <node>', 'accepted for Consul compatibility; has no effect')
+    .option('--peer <name>', 'the nodes of the services that this peer exports')
     .option('--service <name>', 'only nodes with an instance of this service')
     .option('--node-meta <key=value>', 'only nodes with this metadata; repeatable', collectPairs)
     .option('--filter <expression>', 'only nodes that match this filter expression')
 }
 
 function registerServices(catalog: Command, context: CliContext): void {
-  agentCommand<{ tags?: boolean; node?: string; nodeMeta?: Record<string, string> }>(
+  agentCommand<{ tags?: boolean; node?: string; peer?: string; nodeMeta?: Record<string, string> }>(
     catalog,
     'services',
     'List the services',
     context,
     async call => {
-      const { tags, node } = call.flags
-      const query = { filter: metaFilters(call.flags, 'NodeMeta').join(' and ') || undefined }
+      const { tags, node, peer } = call.flags
+      const query = { filter: metaFilters(call.flags, 'NodeMeta').join(' and ') || undefined, peer }
       const found = node
-        ? await doing('listing services', servicesOfNode(call.client.json('GET', apiPath`/v1/catalog/node/${node}`)))
+        ? await doing('listing services', servicesOfNode(call.client.json('GET', apiPath`/v1/catalog/node/${node}`, { query: { peer } })))
         : await doing('listing services', call.client.json<Record<string, string[]>>('GET', '/v1/catalog/services', { query }))
       const names = Object.keys(found).sort()
-      if (names.length === 0) return sayNone(call, 'No services match the given query - try expanding your search.')
+      if (names.length === 0) return sayNoMatch(call, 'services')
       return say(context, tags ? table(names.map(name => [name, found[name]!.toSorted().join(',')])) : names.join('\n'))
     },
   )
     .option('--tags', 'show the tags as well')
+    .option('--peer <name>', 'the services that this peer exports')
     .option('--node <name>', 'only services of this node')
     .option('--node-meta <key=value>', 'only services on nodes with this metadata; repeatable', collectPairs)
+}
+
+async function sayNoMatch(call: AgentCall<{ peer?: string }>, what: string): Promise<void> {
+  await sayNone(call, `No ${what} match the given query - try expanding your search.`)
+  if (call.flags.peer) printNotes(call.context, await new KnownNames(call.client).peeringNotes([call.flags.peer]))
 }
 
 interface NodeServicesView {

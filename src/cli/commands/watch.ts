@@ -36,6 +36,7 @@ export function registerWatch(program: Command, context: CliContext): void {
     .option('--passingonly <bool>', 'for type service: only instances whose checks pass', bool)
     .option('--state <state>', 'for type checks: only those with this status')
     .option('--name <name>', 'for type event: only events with this name')
+    .option('--peer <name>', 'for types services, nodes, service and checks: those that this peer exports')
     .option('--filter <expression>', 'only data that matches this filter expression')
     .option('--shell', 'run the program in a shell (the default)', true)
     .option('--no-shell', 'run the program without a shell')

@@ -34,6 +34,7 @@ const WatchDefinition = z.object({
   passingonly: z.boolean().optional(),
   state: z.string().optional(),
   name: z.string().optional(),
+  peer: z.string().optional(),
   filter: z.string().optional(),
   datacenter: z.string().optional(),
   token: z.string().optional(),

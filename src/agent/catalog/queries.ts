@@ -1,13 +1,14 @@
 /**
  * Prepared queries: stored, found by id, name or template, and executed on the in-memory catalog. A query without local results tries its
- * failover targets in order. A service of a peer or another partition is visible only if it is exported to this partition.
+ * failover targets in order, and one that names a sameness group tries the members. A service of a peer or another partition is visible
+ * only if it is exported to this partition.
  */
 import { randomUUID } from 'node:crypto'
 import { parseDuration } from '../../lib/duration.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { shuffled } from '../../lib/shuffled.ts'
 import type { HealthCheck } from '../../mesh/catalog/check.ts'
-import type { PreparedQuery, QueryTarget } from '../../mesh/catalog/prepared-query.ts'
+import { PreparedQuery, type QueryTarget } from '../../mesh/catalog/prepared-query.ts'
 import { checkTemplate, renderTemplate } from '../../mesh/catalog/query-template.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
@@ -19,6 +20,11 @@ import { partitionProblem } from '../../mesh/config/entry-partition.ts'
 import { otherPartition } from '../../mesh/names/partition-name.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'
 import { asExported } from './partition-exports.ts'
+import { type GroupMember, membersOfGroup } from '../../mesh/config/sameness-group.ts'
+import type { GroupLookup } from '../../wire/dns/remote-names.ts'
+import { groupsFormat } from './open-store.ts'
+import type { Reading } from './tables/topics.ts'
+import { readTogether } from './tables/read-set.ts'
 
 export interface Execution {
   query: PreparedQuery
@@ -58,10 +64,12 @@ export class Queries {
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
+  readonly #olderServers: ((format: number) => string[]) | undefined
   /** Cached lookup by name, with the index of the queries from which it was built. */
   #names: (Names & { index: number }) | undefined
 
-  constructor(options: { store: Store; tables: Tables; datacenter: string }) {
+  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: (format: number) => string[] }) {
+    this.#olderServers = options.olderServers
     this.#store = options.store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
@@ -105,10 +113,10 @@ export class Queries {
     return this.#names
   }
 
-  /** Executes the query of a name or id; undefined if there is none. */
+  /** Executes the query of a name or id, or looks a service up in a sameness group. Returns undefined if there is no such query. */
   answer(
-    idOrName: string,
-    visible?: ExecutionOptions['visible'],
+    asked: string | GroupLookup,
+    visibleTo?: (secretId: string) => ExecutionOptions['visible'],
   ):
     | {
         service: string
@@ -120,9 +128,9 @@ export class Queries {
         isShuffled: boolean
       }
     | undefined {
-    const query = this.resolve(idOrName)
+    const query = typeof asked === 'string' ? this.resolve(asked) : queryFor(asked)
     if (!query) return undefined
-    const { nodes, datacenter, peerName, partition } = this.execute(query, { visible })
+    const { nodes, datacenter, peerName, partition } = this.execute(query, { visible: visibleTo?.(query.token) })
     return {
       service: query.service.service,
       nodes,
@@ -148,14 +156,12 @@ export class Queries {
       failovers,
     })
     const { visible = all => all } = options
-    let failovers = -1
-    for (const target of [service, ...failoverTargets(query, this.#datacenter)]) {
-      failovers += 1
-      const partition = otherPartition(target.partition, this.#tables.partitionName)
-      const found = partition ? this.#findExported(query, partition, connect, visible) : visible(this.#find(query, target.peer, connect))
-      if (found.length > 0) return { ...placed(found, target.peer, failovers), ...(partition && { partition }) }
+    const places = placesOf(query, this.#tables, this.#datacenter).value
+    for (const [failovers, { peer = '', partition }] of places.entries()) {
+      const found = partition ? this.#findExported(query, partition, connect, visible) : visible(this.#find(query, peer, connect))
+      if (found.length > 0) return { ...placed(found, peer, failovers), ...(partition && { partition }) }
     }
-    return placed([], service.peer, failovers)
+    return placed([], service.peer, Math.max(0, places.length - 1))
   }
 
   #find(query: PreparedQuery, peer: string, connect: boolean): CheckServiceNode[] {
@@ -195,6 +201,7 @@ export class Queries {
       const compare: Compare[] = [
         unchanged(keys.query(query.id), current),
         ...this.#checkSession(query),
+        ...this.#checkGroup(query),
         ...this.#checkName(query, current),
       ]
       const kept = new Set(keys.ofQuery(query))
@@ -214,6 +221,19 @@ export class Queries {
     const session = this.#tables.session(query.session).value
     if (!session) throw failed(`invalid session ${JSON.stringify(query.session)}`)
     return [unchanged(keys.session(session.id), session)]
+  }
+
+  #checkGroup({ service: { samenessGroup: name, partition }, template }: PreparedQuery): Compare[] {
+    if (name === '') return []
+    const older = this.#olderServers?.(groupsFormat) ?? []
+    if (older.length > 0) throw refuse(`the servers ${older.join(', ')} would misread sameness groups; update them first`)
+    if (otherPartition(partition, this.#tables.partitionName))
+      throw refuse(`SamenessGroup cannot name a group of another partition; create the query in the partition ${partition}`)
+    // A template may derive the group from the requested name.
+    if (template.type !== '' && name.includes('${')) return []
+    const group = this.#tables.configEntry('sameness-group', name).value
+    if (!group) throw refuse(`there is no sameness-group ${JSON.stringify(name)}; write that entry first`)
+    return [unchanged(keys.configEntry('sameness-group', name), group)]
   }
 
   #checkName(query: PreparedQuery, current: PreparedQuery | undefined): Compare[] {
@@ -266,8 +286,27 @@ export function chosenBy({ service }: PreparedQuery, instances: readonly CheckSe
   )
 }
 
+function queryFor({ group, service, tag, onlyPassing }: GroupLookup): PreparedQuery {
+  return PreparedQuery.parse({ service: { service, samenessGroup: group, tags: tag === '' ? null : [tag], onlyPassing } })
+}
+
+/** Returns the places in which a query looks for instances, in order. `partition` is set only for another partition. */
+export function placesOf(
+  query: PreparedQuery,
+  tables: Pick<Tables, 'configEntry' | 'partitionName'>,
+  datacenter: string,
+): Reading<readonly GroupMember[]> {
+  const { service } = query
+  const own = tables.partitionName
+  return readTogether(reads =>
+    service.samenessGroup === ''
+      ? [service, ...failoverTargets(query, datacenter)].map(({ peer, partition }) => ({ peer, partition: otherPartition(partition, own) }))
+      : membersOfGroup(reads.read(tables.configEntry('sameness-group', service.samenessGroup)), own),
+  )
+}
+
 /** Returns the targets that a query tries, in order, if it finds nothing. Other datacenters are left out: peers are not datacenters. */
-export function failoverTargets({ service }: PreparedQuery, own: string): QueryTarget[] {
+function failoverTargets({ service }: PreparedQuery, own: string): QueryTarget[] {
   const { targets, datacenters } = service.failover
   const all = targets ?? (datacenters ?? []).map((datacenter): QueryTarget => ({ peer: '', datacenter }))
   return all.filter(target => target.peer !== '' || (target.datacenter.toLowerCase() || (target.partition && own)) === own)
@@ -281,13 +320,17 @@ function failed(what: string): MeshError {
   return new MeshError('invalid', `raft apply failed: ${what}`)
 }
 
+function refuse(what: string): MeshError {
+  return new MeshError('invalid', `Invalid prepared query: ${what}`)
+}
+
 /** Validates a query by itself, with Consul's error texts. */
 function checkQuery(query: PreparedQuery): void {
-  const refuse = (what: string) => new MeshError('invalid', `Invalid prepared query: ${what}`)
   const { service, dns } = query
-  if (service.samenessGroup !== '') throw refuse('sameness-groups are an enterprise-only feature')
   if (service.service === '') throw refuse('Must provide a Service name to query')
   const { nearestN, datacenters, targets } = service.failover
+  if (service.samenessGroup !== '' && (service.peer !== '' || nearestN !== 0 || datacenters?.length || targets?.length))
+    throw refuse('SamenessGroup cannot be set with Failover or Peer; list the peers as members of the group')
   if (nearestN < 0) throw refuse(`Bad NearestN '${nearestN}', must be >= 0`)
   if ((targets ?? []).length > 0 && (nearestN !== 0 || (datacenters ?? []).length > 0)) {
     throw refuse('Targets cannot be populated with NearestN or Datacenters')

@@ -169,7 +169,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     kv: new KvStore({ store, tables }),
     sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs })),
     transactions: new Transactions({ store, tables, datacenter }),
-    queries: new Queries({ store, tables, datacenter }),
+    queries: new Queries({ store, tables, datacenter, olderServers }),
   }
 }
 

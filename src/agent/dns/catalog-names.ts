@@ -7,7 +7,7 @@ import { aggregateStatus } from '../../mesh/catalog/check.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'
 import type { Node } from '../../mesh/catalog/node.ts'
 import type { CheckServiceNode } from '../../mesh/catalog/service.ts'
-import type { InstanceKind, NamedInstance, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { GroupLookup, InstanceKind, NamedInstance, NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Reading } from '../catalog/tables/topics.ts'
@@ -29,8 +29,8 @@ export interface QueryResult extends Omit<NamedQuery, 'instances'> {
 export interface DnsPartition {
   tables: Tables
   resolver: Resolver
-  /** Executes a prepared query by name or id. `visibleTo` filters instances by what the token stored with the query may read. */
-  query: (nameOrId: string, visibleTo: VisibleTo) => QueryResult | undefined
+  /** Executes a query of `Names`. `visibleTo` filters instances by what the token stored with the query may read. */
+  query: (asked: string | GroupLookup, visibleTo: VisibleTo) => QueryResult | undefined
   /** How old the imported data of a peer's service may be. */
   freshness: (peer: string, service: string) => Freshness
 }
@@ -45,15 +45,14 @@ export function namesFor(
   const { tables, query, ...rest } = options
   const visibleTo: VisibleTo = secretId => viewer?.filter(secretId) ?? (nodes => nodes)
   const seen = viewer?.isUnrestricted !== false ? tables : new VisibleTables(tables, viewer)
-  return new CatalogNames({ ...rest, tables: seen, partition: tables.partitionName, query: nameOrId => query(nameOrId, visibleTo) })
+  return new CatalogNames({ ...rest, tables: seen, partition: tables.partitionName, query: asked => query(asked, visibleTo) })
 }
 
 interface CatalogNamesOptions {
   /** The catalog, filtered to what the viewer's token may read. */
   tables: ReadTables
   whole: WholeCatalog
-  /** Executes the prepared query of this name or id; undefined when there is none. */
-  query: (nameOrId: string) => QueryResult | undefined
+  query: (asked: string | GroupLookup) => QueryResult | undefined
   freshness: (peer: string, service: string) => Freshness
   datacenter: string
   /** The partition that the tables belong to. */
@@ -99,8 +98,9 @@ export class CatalogNames implements Names {
     return usable
   }
 
-  query(nameOrId: string): NamedQuery | undefined {
-    const result = this.#options.query(nameOrId)
+  query(asked: string | GroupLookup): NamedQuery | undefined {
+    const { query, onlyPassing } = this.#options
+    const result = query(typeof asked !== 'string' && onlyPassing ? { ...asked, onlyPassing } : asked)
     if (!result) return undefined
     const { nodes, partition, ...rest } = result
     const instances = nodes.map(instance => ({

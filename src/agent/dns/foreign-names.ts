@@ -65,8 +65,8 @@ export class ForeignNames {
         return { value: best, topics: topics && imported.topics && [...topics, ...imported.topics] }
       },
       node: (node, peer) => this.#found(partition, view, there.node(node, peer)),
-      query: nameOrId => {
-        const found = there.query(nameOrId)
+      query: asked => {
+        const found = there.query(asked)
         return found && found.instances.length > 0 ? found : undefined
       },
       freshness: (peer, service) =>
@@ -104,8 +104,8 @@ export class ForeignNames {
     if (known?.partition.tables === partition.tables && known.viewer.isCurrent(token())) return known
     const viewer = new DnsViewer(withoutDenials(partition.resolver), token())
     // The token stored with a prepared query grants access only within its own partition, so the agent's token must also allow the result.
-    const query: DnsPartition['query'] = nameOrId =>
-      partition.query(nameOrId, secretId => nodes => viewer.filter('')(viewer.filter(secretId)(nodes)))
+    const query: DnsPartition['query'] = asked =>
+      partition.query(asked, secretId => nodes => viewer.filter('')(viewer.filter(secretId)(nodes)))
     const { tables, freshness } = partition
     const names = namesFor(viewer, { tables, freshness, query, whole: wholeOf(tables, monotonicMs), datacenter, onlyPassing })
     const view = { partition, viewer, names }

@@ -1,6 +1,6 @@
 /** The interface through which the DNS server resolves names: from the catalog on a server, and from a server's answers on a client agent. */
 import { unknownFreshness, type Freshness } from '../../mesh/peering/freshness.ts'
-import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { GroupLookup, InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 
 /**
  * A lookup result. `topics` names the catalog data that the value depends on. If it is undefined, topics cannot express the dependencies,
@@ -17,8 +17,8 @@ export interface Names {
   instances(kind: InstanceKind, service: string, peer: string): Found<readonly NamedInstance[]>
   node(node: string, peer: string): Found<NamedNode | undefined>
   virtualAddress(service: string, peer: string): Found<string | undefined>
-  /** Executes the prepared query of this name or id; undefined when there is none. */
-  query(nameOrId: string): NamedQuery | undefined
+  /** Executes the prepared query of this name or id, or a lookup in a sameness group. Returns undefined if there is no such query. */
+  query(asked: string | GroupLookup): NamedQuery | undefined
   /**
    * Returns `NODE.node.DC` or `SERVICE.service.DC` for an address in the agent's partition. Outside the default partition,
    * `PARTITION.ap.DC.dc` replaces `DC`. Imported addresses have no reverse name.

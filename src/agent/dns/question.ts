@@ -5,6 +5,7 @@
 import { isIP } from 'node:net'
 import { defaultPartition, partitionNameProblem } from '../../mesh/names/partition-name.ts'
 import { rrTypes } from '../../wire/dns/records.ts'
+import type { GroupLookup } from '../../wire/dns/remote-names.ts'
 import { addressText } from '../../lib/net/address-bytes.ts'
 import { textOf } from '../../mesh/match/text.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
@@ -24,8 +25,8 @@ export type Form =
   | ({ form: 'ingress'; service: string } & Omit<Locality, 'peer'>)
   | ({ form: 'virtual'; service: string } & Locality)
   | ({ form: 'node'; node: string } & Locality)
-  /** A prepared query, by name or id. */
-  | ({ form: 'query'; query: string } & Omit<Locality, 'peer'>)
+  /** A prepared query, by name or id, or a service in a sameness group. */
+  | ({ form: 'query'; query: string | GroupLookup } & Omit<Locality, 'peer'>)
   /** An `addr` name. `name` is the owner name of the record, with the labels left of the zone in lower case. */
   | { form: 'address'; address: string; name: string }
   /** An `addr` name whose length fits no address: an empty answer without an error. */
@@ -75,7 +76,7 @@ function endsWith(labels: string[], suffix: string[]): boolean {
 }
 
 const keywords = new Set(['service', 'connect', 'virtual', 'ingress', 'node', 'query', 'addr'])
-const pairKinds = new Set(['ns', 'ap', 'dc', 'peer'])
+const pairKinds = new Set(['ns', 'ap', 'dc', 'peer', 'sg'])
 const unknown: Form = { form: 'unknown' }
 
 /** Parses a name inside a zone. Keywords are read from the right, so that a service may be called `node`. `datacenter` is the local one. */
@@ -91,12 +92,13 @@ export function parseForm(match: ZoneMatch, type: number, datacenter = ''): Form
 }
 
 /**
- * Whether the label at `at` is a keyword. It may be a partition's name instead, as `node` is in `web.service.node.ap`. In a datacenter
- * called `ap`, that `node` is a keyword, and the example names a node.
+ * Whether the label at `at` is a keyword. It may be the name of a partition or a sameness group instead, as `node` is in
+ * `web.service.node.ap`. In a datacenter called `ap`, that `node` is a keyword, and the example names a node.
  */
 function isKeyword(labels: readonly string[], at: number, datacenter: string): boolean {
   if (!keywords.has(labels[at]!)) return false
-  return labels[at + 1] !== 'ap' || datacenter === 'ap' || !labels.slice(0, at).some(label => keywords.has(label))
+  const next = labels[at + 1]
+  return (next !== 'ap' && next !== 'sg') || datacenter === next || !labels.slice(0, at).some(label => keywords.has(label))
 }
 
 /** True for names that only have other names below them: the zone, `service.consul`, `_tcp.service.dc1.consul`, `east.peer.consul`, `ap.dc1.dc.consul`. */
@@ -106,7 +108,8 @@ export function isEmptyNonTerminal({ rest }: ZoneMatch, datacenter: string): boo
   // The name may start with the second label of a pair such as `east.peer`, as in `peer.consul`. `ns.consul` is excluded: it is the name
   // server in the SOA, and does not exist, as in Consul.
   const isHalf = at === -1 && rest.length % 2 === 1 && pairKinds.has(rest[0]!) && (rest.length > 1 || rest[0] !== 'ns')
-  const locality = parseLocality(rest.slice(isHalf ? 1 : at + 1), 'datacenter')
+  const suffix = rest.slice(isHalf ? 1 : at + 1)
+  const locality = parseLocality(at === -1 || rest[at] === 'service' ? splitGroup(suffix).others : suffix, 'datacenter')
   return locality !== undefined && (locality.datacenter === '' || locality.datacenter === nameKey(datacenter))
 }
 
@@ -147,16 +150,28 @@ function queryName(parts: string[]): string {
   return rfc2782 ? parts.slice(0, -1).join('.').slice(1) : parts.join('.')
 }
 
-/** `[TAG.]NAME`, where a tag may contain dots, or the RFC 2782 form `_NAME._tcp`; any protocol but `tcp` is a tag. */
 function serviceForm(parts: string[], suffix: string[]): Form {
-  const locality = parseLocality(suffix, 'datacenter')
+  const { group, others } = splitGroup(suffix)
+  const locality = parseLocality(others, 'datacenter')
   if (!locality || parts.length === 0) return unknown
+  if (group === undefined) return { form: 'service', ...serviceAndTag(parts), ...locality }
+  return locality.peer === '' ? { form: 'query', query: { group, ...serviceAndTag(parts) }, ...withoutPeer(locality) } : unknown
+}
+
+/** Takes the pair `GROUP.sg` out of the labels right of the keyword. Only `service` names may have that pair. */
+function splitGroup(suffix: string[]): { group?: string; others: string[] } {
+  const at = suffix.length % 2 === 0 ? suffix.findIndex((label, i) => i % 2 === 1 && label === 'sg') : -1
+  return at === -1 ? { others: suffix } : { group: suffix[at - 1]!, others: suffix.toSpliced(at - 1, 2) }
+}
+
+/** `[TAG.]NAME`, where a tag may contain dots, or the RFC 2782 form `_NAME._tcp`; any protocol but `tcp` is a tag. */
+function serviceAndTag(parts: string[]): { service: string; tag: string } {
   const [first, second] = parts as [string, string | undefined]
   if (parts.length === 2 && first.startsWith('_') && second!.startsWith('_')) {
     const tag = second!.slice(1)
-    return { form: 'service', service: first.slice(1), tag: tag === 'tcp' ? '' : tag, ...locality }
+    return { service: first.slice(1), tag: tag === 'tcp' ? '' : tag }
   }
-  return { form: 'service', service: parts.at(-1)!, tag: parts.slice(0, -1).join('.'), ...locality }
+  return { service: parts.at(-1)!, tag: parts.slice(0, -1).join('.') }
 }
 
 /**

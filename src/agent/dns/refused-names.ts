@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'
-import type { NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { GroupLookup, NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Names } from './names.ts'
 
@@ -39,8 +39,8 @@ export class RefusedNames implements Names {
     return this.#refuse()
   }
 
-  query(nameOrId: string): NamedQuery {
-    const found = this.#names.query(nameOrId)
+  query(asked: string | GroupLookup): NamedQuery {
+    const found = this.#names.query(asked)
     return found && found.instances.length > 0 ? found : this.#refuse()
   }
 

@@ -4,7 +4,14 @@
  */
 import { hash } from 'node:crypto'
 import { selectedTags } from '../../mesh/catalog/tagged-addresses.ts'
-import { type NameAnswer, type NamedInstance, type NamedNode, type NameKind, type NameSubject } from '../../wire/dns/remote-names.ts'
+import {
+  type NameAnswer,
+  type NamedInstance,
+  type NamedNode,
+  type NameKind,
+  type NameSubject,
+  parseGroupLookup,
+} from '../../wire/dns/remote-names.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { ReadTables } from '../catalog/tables/visible-tables.ts'
 import { readInstances } from './catalog-names.ts'
@@ -120,8 +127,9 @@ export function read(own: Names, { kind, peer, name, partition }: NameSubject): 
       const { value, topics } = names.node(name, peer)
       return { value: value ? nodeOf(value) : null, topics: topics ?? [] }
     }
-    case 'query': {
-      const found = names.query(name)
+    case 'query':
+    case 'group': {
+      const found = names.query(kind === 'query' ? name : parseGroupLookup(name))
       return { value: found ? { ...found, instances: found.instances.map(instanceOf) } : null, topics: [] }
     }
     case 'reverse':

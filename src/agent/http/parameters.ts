@@ -62,6 +62,7 @@ export const parameters = {
   partition: { what: 'the admin partition; default: that of the token, or of the agent', schema: text },
   passing: { what: 'only instances whose checks are all passing', schema: text },
   peer: { what: 'services imported from this peer', schema: text },
+  sg: { what: 'instances in the first healthy member of this sameness group; also spelled sameness-group', schema: text },
   path: { what: 'path of the request to explain, with its query', schema: text },
   'path-prefix': { what: 'only requests with this path prefix', schema: text },
   pem: { what: 'return only the PEM certificates', schema: bool },

@@ -1,4 +1,5 @@
 /** Creates the services that every admin partition has, the default one included: proxy snapshots, DNS names, leader duties and traffic reports. */
+import type { GroupLookup } from '../../wire/dns/remote-names.ts'
 import type { Clock } from '../../lib/clock.ts'
 import type { Closing } from '../../lib/closing.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -69,7 +70,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     tables,
     resolver: acl.resolver,
     freshness: (peer: string, service: string) => peerings.freshness(peer, service),
-    query: (nameOrId: string, visibleTo: VisibleTo) => queries.answer(nameOrId, visibleTo(queries.resolve(nameOrId)?.token ?? '')),
+    query: (asked: string | GroupLookup, visibleTo: VisibleTo) => queries.answer(asked, visibleTo),
   }
   const review = new RestrictionReview({ records: openRestrictions, clock, logger })
   const catalogDuties: Duty[] = [

@@ -2,7 +2,7 @@
  * Adds an upstream that targets a prepared query. It leads to the first place where the query finds instances: this partition, another
  * partition or a peer. The query is evaluated again on each change of the catalog, so that failover is immediate.
  */
-import { chosenBy, failoverTargets, findQuery } from '../catalog/queries.ts'
+import { chosenBy, findQuery, placesOf } from '../catalog/queries.ts'
 import { isOfLostAgent } from '../catalog/liveness-check.ts'
 import { nameOwner } from '../catalog/name-owner.ts'
 import type { PreparedQuery } from '../../mesh/catalog/prepared-query.ts'
@@ -13,7 +13,6 @@ import { lanEndpoints } from '../catalog/endpoints.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 import { listenOf, peerTarget, type Dialled } from './upstreams.ts'
-import { otherPartition } from '../../mesh/names/partition-name.ts'
 import { resolvedTarget, type PartitionTarget as Target } from './partition-targets.ts'
 
 export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -39,11 +38,10 @@ export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: 
 function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
   const { service } = query.service
   const { tables, datacenter } = context
-  const places = [query.service, ...failoverTargets(query, datacenter)]
+  const places = builder.read(placesOf(query, tables, datacenter))
   let ended: Target | undefined
   let refused: Target | undefined
-  for (const { peer, partition: given } of places) {
-    const partition = otherPartition(given, tables.partitionName)
+  for (const { peer = '', partition } of places) {
     if (partition !== undefined) {
       // As with a peer, the query decides whether to call this partition, and the exporter decides which instances serve the call.
       const foreign = tables.foreign(partition)
@@ -68,13 +66,14 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
     builder.add('endpoints', endpoints, lanEndpoints(chosen))
     return localTarget(nameOwner(instances).spelling ?? service, endpoints, context)
   }
-  return lastResort(query, dialled, builder, context) ?? ended ?? refused
+  const isLocalPlace = places.some(({ peer, partition }) => !peer && !partition)
+  return (isLocalPlace ? lastResort(query, dialled, builder, context) : undefined) ?? ended ?? refused
 }
 
 /** Falls back to instances whose agent is unreachable, which may still serve. They are used only if the query finds no other instance. */
 function lastResort(query: PreparedQuery, { upstream }: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
-  const { service, peer } = query.service
-  const instances = peer === '' ? builder.read(context.tables.connectInstances(service)) : []
+  const { service } = query.service
+  const instances = builder.read(context.tables.connectInstances(service))
   const chosen = chosenBy(
     query,
     instances.map(each => ({ ...each, checks: each.checks.filter(check => !isOfLostAgent(check, false)) })),

@@ -23,6 +23,7 @@ export const PreparedQuery = z.object({
   service: z
     .object({
       service: z.string().default(''),
+      /** The members of this group replace the local partition and the failover targets. */
       samenessGroup: z.string().default(''),
       failover: z
         .object({

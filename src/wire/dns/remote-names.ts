@@ -12,10 +12,21 @@ import { ServiceAddress } from '../../mesh/catalog/service.ts'
  * and `node` a node's address and metadata. The server does not watch the other kinds (`volatileKinds`), so the agent requests them for
  * each query.
  */
-export const nameKinds = ['service', 'connect', 'ingress', 'virtual', 'node', 'peer-node', 'query', 'reverse', 'freshness'] as const
+export const nameKinds = [
+  'service',
+  'connect',
+  'ingress',
+  'virtual',
+  'node',
+  'peer-node',
+  'query',
+  'group',
+  'reverse',
+  'freshness',
+] as const
 export type NameKind = (typeof nameKinds)[number]
 export type InstanceKind = Extract<NameKind, 'service' | 'connect' | 'ingress'>
-export const volatileKinds: ReadonlySet<NameKind> = new Set<NameKind>(['peer-node', 'query', 'reverse', 'freshness'])
+export const volatileKinds: ReadonlySet<NameKind> = new Set<NameKind>(['peer-node', 'query', 'group', 'reverse', 'freshness'])
 
 export interface NameSubject {
   kind: NameKind
@@ -41,6 +52,25 @@ export function parseNameKey(key: string): NameSubject | undefined {
   } catch {
     return undefined // a malformed escape sequence
   }
+}
+
+/** The lookup of a service in a sameness group. A server executes it like a prepared query that names the group. */
+export interface GroupLookup {
+  group: string
+  service: string
+  /** Empty for any tag. */
+  tag: string
+  onlyPassing?: boolean
+}
+
+/** Formats the NAME in a key of the kind `group`. The tag comes last, because it may contain dots. */
+export function groupLookupName({ group, service, tag, onlyPassing }: GroupLookup): string {
+  return [onlyPassing ? 'passing' : 'usable', group, service, tag].join('.')
+}
+
+export function parseGroupLookup(name: string): GroupLookup {
+  const [health, group = '', service = '', ...tag] = name.split('.')
+  return { group, service, tag: tag.join('.'), onlyPassing: health === 'passing' }
 }
 
 export const NamedNode = z.object({
@@ -94,6 +124,7 @@ const answerSchemas = {
   node: NamedNode.nullable(),
   'peer-node': NamedNode.nullable(),
   query: NamedQuery.nullable(),
+  group: NamedQuery.nullable(),
   reverse: z.string().nullable(),
   freshness: Freshness,
 } as const satisfies Record<NameKind, z.ZodType>

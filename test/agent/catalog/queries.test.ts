@@ -2,6 +2,7 @@
 import t, { type Test } from 'tap'
 import { Queries } from '../../../src/agent/catalog/queries.ts'
 import { PreparedQuery } from '../../../src/mesh/catalog/prepared-query.ts'
+import { SamenessGroup } from '../../../src/mesh/config/sameness-group.ts'
 import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
 import { ownNow } from '../../support/own-time.ts'
 
@@ -117,4 +118,32 @@ t.test('a query that finds nobody tries its targets in their order; a datacenter
   await queries.create(query('named', { failover }, { dns: { ttl: '7s' } }))
   t.match(queries.answer('named'), { service: 'web', peerName: 'east', datacenter: '', ttl: '7s', nodes: [{ node: { node: 'pn' } }] })
   t.equal(queries.answer('nobody'), undefined)
+})
+
+t.test('a query with a sameness group is refused unless every server can execute it', async t => {
+  const made = await scene(t)
+  const older: string[] = []
+  const queries = new Queries({ ...made, datacenter: 'dc1', olderServers: () => older })
+  const create = (more: object = {}) => queries.create(query('q', { samenessGroup: 'g', ...more }))
+  await t.rejects(create(), /there is no sameness-group "g"/, 'the group must exist')
+  await made.configEntries.write(SamenessGroup.parse({ kind: 'sameness-group', name: 'g' }))
+  await t.rejects(create({ failover: { targets: [{ peer: 'east' }] } }), /cannot be set with Failover/)
+  await t.rejects(create({ peer: 'east' }), /cannot be set with Failover or Peer/)
+  await t.rejects(create({ partition: 'other' }), /create the query in the partition other/)
+  older.push('b')
+  await t.rejects(create(), /the servers b would misread sameness groups/)
+  older.pop()
+  await create()
+  t.match(queries.execute(queries.resolve('q')!), { failovers: 0, nodes: { length: 0 } }, 'an empty group has no instances')
+  await t.rejects(made.configEntries.delete('sameness-group', 'g'), /the prepared query q/, 'the query keeps the group alive')
+})
+
+t.test('a template takes its sameness group from the requested name', async t => {
+  const { queries, catalog, configEntries } = await scene(t)
+  const instance = { node: { node: 'pn', address: '10.1.1.1' }, service: { id: 'web', service: 'web', tags: [], meta: null }, checks: [] }
+  await catalog.replaceImported('east', 'web', [instance as never], 0)
+  await configEntries.write(SamenessGroup.parse({ kind: 'sameness-group', name: 'g', members: [{ peer: 'north' }, { peer: 'east' }] }))
+  await queries.create(template('in-', { samenessGroup: '${name.suffix}' }))
+  t.match(queries.execute(queries.resolve('in-g')!), { peerName: 'east', failovers: 1 }, 'the second member has the instance')
+  t.same(queries.answer('in-missing')?.nodes, [], 'a missing group has no instances')
 })

@@ -310,6 +310,26 @@ t.test('an upstream that leads to a prepared query follows its result, and fails
   t.match(valuesOf(resources(), 'endpoints')[found().endpoints], { endpoints: [{ port: 21_005, healthy: true }] }, 'and before none')
 })
 
+t.test('a prepared query with a sameness group leads to the first member with instances, and follows the group', async t => {
+  const upstream = { destinationType: 'prepared_query', destinationName: 'any-api', localBindPort: 9193, meshGateway: {} }
+  await world.meshService('web', { upstreams: [upstream] })
+  await world.meshService('api', {}, 21_005)
+  await world.peer('east', east)
+  await world.importedProxies('east', 'api', [{ wan: '198.51.100.7' }])
+  await world.importedInstances('east', 'api', ['passing'])
+  const found = () => valuesOf(resources(), 'upstream')['query any-api']!
+  const writeGroup = (includeLocal: boolean) =>
+    world.put(keys.configEntry('sameness-group', 'g'), { kind: 'sameness-group', name: 'g', includeLocal, members: [{ peer: 'east' }] })
+  await writeGroup(true)
+  const id = '0c5f8bd5-5dc9-4a1c-8d3c-1e2b4f4f9d41'
+  await world.put(keys.query(id), PreparedQuery.parse({ id, name: 'any-api', service: { service: 'api', samenessGroup: 'g' } }))
+  t.equal(found().peer, '', 'the local instance comes first')
+  await writeGroup(false)
+  t.equal(found().peer, 'east', 'without IncludeLocal, the peer serves')
+  await world.importedInstances('east', 'api', ['critical'])
+  t.equal(found().endpoints, '', 'the local instance is no last resort, because it is not a member')
+})
+
 t.test('a peer that names nothing to verify is not dialled', async t => {
   await world.meshService('web', { upstreams: [peered] })
   await world.peer('east', east)

@@ -18,6 +18,6 @@ export function dnsOptionsOf({ parts, config }: Pick<TestAgent, 'parts' | 'confi
     datacenter: config.datacenter,
     config,
     freshness: (peer, service) => peerings.freshness(peer, service),
-    query: (nameOrId, visibleTo) => queries.answer(nameOrId, visibleTo(queries.resolve(nameOrId)?.token ?? '')),
+    query: (asked, visibleTo) => queries.answer(asked, visibleTo),
   }
 }

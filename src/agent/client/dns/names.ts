@@ -1,7 +1,7 @@
 /**
  * Resolves DNS names on a client agent, which has no catalog. Cached names are read at once, and others are fetched from a server before
- * the query is answered. Prepared queries, reverse lookups and nodes of peers are fetched for every query, and their last result is used
- * while no server is reachable.
+ * the query is answered. Prepared queries, lookups in sameness groups, reverse lookups and nodes of peers are fetched for every query, and
+ * their last result is used while no server is reachable.
  */
 import { MeshError } from '../../../lib/errors.ts'
 import { Gauge, type Registry } from '../../../lib/metrics.ts'
@@ -9,8 +9,10 @@ import { shuffled } from '../../../lib/shuffled.ts'
 import { unknownFreshness, type Freshness } from '../../../mesh/peering/freshness.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import {
+  groupLookupName,
   nameKeyOf,
   volatileKinds,
+  type GroupLookup,
   type InstanceKind,
   type NameAnswer,
   type NamedInstance,
@@ -106,8 +108,12 @@ class View implements Names {
     return { value: value ?? undefined, topics }
   }
 
-  query(name: string): NamedQuery | undefined {
-    const found = this.#read<'query'>({ kind: 'query', name, peer: '' }).value
+  query(asked: string | GroupLookup): NamedQuery | undefined {
+    const subject: NameSubject =
+      typeof asked === 'string'
+        ? { kind: 'query', name: asked, peer: '' }
+        : { kind: 'group', name: groupLookupName({ ...asked, onlyPassing: this.#onlyPassing }), peer: '' }
+    const found = this.#read<'query'>(subject).value
     if (!found) return undefined
     // Shuffle again, because a cached result would otherwise always have the order that the server chose.
     return found.isShuffled ? { ...found, instances: shuffled(found.instances, limit => Math.floor(this.#random() * limit)) } : found

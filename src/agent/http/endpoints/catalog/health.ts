@@ -1,4 +1,4 @@
-/** /v1/health: instances with their nodes and checks. With ?peer= only those imported from this peer. */
+/** /v1/health: instances with their nodes and checks. With ?peer= only those imported from this peer, and with ?sg= those of one member of that sameness group. */
 import { encode } from '../../../../lib/shape.ts'
 import { HealthCheck } from '../../../../mesh/catalog/check.ts'
 import { Freshness } from '../../../../mesh/peering/freshness.ts'
@@ -18,6 +18,7 @@ import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { parseBool, type Query } from '../../request.ts'
 import type { Call, Route } from '../../route.ts'
 import { importedNodes } from '../ui/ui-summary.ts'
+import { askedGroup, groupInstances, type MemberInstances, type ReadInstances } from './group-instances.ts'
 import { type Asked, filtered, permission } from '../../needs.ts'
 
 function onlyPassing(query: Query): boolean {
@@ -35,35 +36,53 @@ function isStreaming(call: Call): boolean {
 }
 
 /** Builds a handler that lists instances. `setOf` returns the name under which a peer's instances of a service are imported. */
-function instanceList(
-  read: (tables: ReadTables, name: string, peer: string) => Reading<CheckServiceNode[]>,
-  setOf: (name: string) => string,
-): (call: Call) => Promise<Reply> {
+function instanceList(read: ReadInstances, setOf: (name: string) => string): (call: Call) => Promise<Reply> {
   return async call => {
     if (call.rest === '') throw badRequest('Missing service name')
-    const passing = onlyPassing(call.query)
+    const select = selectorOf(call.query)
     const streaming = isStreaming(call)
-    const peer = call.query.get('peer')
-    const reading = await blockingRead(call, () => read(call.agent.tables, call.rest, peer), { jitter: !streaming })
-    const tags = call.query.all('tag')
-    const meta = call.query.all('node-meta')
-    const selected = reading.value.filter(
-      each =>
-        hasTags(each.service.tags, tags) &&
-        hasNodeMeta(each.node.meta, meta) &&
-        (!passing || each.checks.every(check => check.status === 'passing')),
+    const group = askedGroup(call)
+    const ofOnePlace = (peer: string) => {
+      const reading = read(call.agent.tables, call.rest, peer)
+      return { ...reading, value: [{ peer, instances: reading.value }] }
+    }
+    const reading = await blockingRead<MemberInstances[]>(
+      call,
+      () => (group === '' ? ofOnePlace(call.query.get('peer')) : groupInstances(call, group, read)),
+      { jitter: !streaming },
     )
     const headers = metaHeaders(reading, {
       consistency: call.read.consistency,
       backend: streaming ? 'streaming' : 'blocking-query',
       cached: call.read.cached,
     })
-    const found = nearFirst(call, await applyFilter(call.query, CheckServiceNode, selected), ({ node }) => node.node)
-    if (peer === '') return json(encodeInstances(found, undefined, call.partition), headers)
+    const { peer, partition = call.partition, instances } = await firstHealthy(reading.value, select)
+    const found = nearFirst(call, instances, ({ node }) => node.node)
+    if (!peer) return json(encodeInstances(found, undefined, partition), headers)
     // isthmus only: the age of the imported data. A blocking query does not wake when only the age changes.
     const freshness = encode(Freshness, call.agent.peerings.freshness(peer, setOf(call.rest)))
-    return json(encodeInstances(found, { Freshness: freshness }, call.partition), headers)
+    return json(encodeInstances(found, { Freshness: freshness }, partition), headers)
   }
+}
+
+type Selector = (all: CheckServiceNode[]) => Promise<CheckServiceNode[]>
+
+function selectorOf(query: Query): Selector {
+  const [passing, tags, meta] = [onlyPassing(query), query.all('tag'), query.all('node-meta')]
+  const isSelected = ({ node, service, checks }: CheckServiceNode) =>
+    hasTags(service.tags, tags) && hasNodeMeta(node.meta, meta) && (!passing || checks.every(check => check.status === 'passing'))
+  return all => applyFilter(query, CheckServiceNode, all.filter(isSelected))
+}
+
+/** Returns the selected instances of the first place where one of them is not critical, or else of the first place that has any. */
+async function firstHealthy(places: readonly MemberInstances[], select: Selector): Promise<MemberInstances> {
+  let failing: MemberInstances | undefined
+  for (const place of places) {
+    const instances = await select(place.instances)
+    if (instances.some(({ checks }) => checks.every(check => check.status !== 'critical'))) return { ...place, instances }
+    if (instances.length > 0) failing ??= { ...place, instances }
+  }
+  return failing ?? { instances: [] }
 }
 
 /** Checks of this cluster, or with ?peer= the imported ones that `select` accepts. */
@@ -102,18 +121,23 @@ function isSame(a: string, b: string): boolean {
 }
 
 /** Instances of the ingress gateways that expose a service. Always empty for a peer, because gateways are not exported. */
-const ingress = instanceList(
+const ingressList = instanceList(
   (tables, name, peer) => (peer === '' ? tables.ingressInstances(name) : readTogether(() => [])),
   name => name,
 )
+
+function ingress(call: Call): Promise<Reply> {
+  if (askedGroup(call) !== '') throw badRequest('ingress gateways are not exported, so ?sg= does not apply to them; leave it out')
+  return ingressList(call)
+}
 
 export const healthRoutes: Route[] = [
   {
     method: 'GET',
     path: '/v1/health/service/*',
     needs: filtered,
-    takes: ['index', 'wait', 'peer', 'tag', 'passing', 'near', 'node-meta', 'filter', 'cached'],
-    what: 'lists instances of a service with their checks; ?peer= for imported ones',
+    takes: ['index', 'wait', 'peer', 'sg', 'tag', 'passing', 'near', 'node-meta', 'filter', 'cached'],
+    what: 'lists instances of a service with their checks; ?peer= for imported ones; ?sg= for the first healthy member of a sameness group',
     handler: instanceList(
       (tables, name, peer) => tables.instances(name, peer),
       name => name,
@@ -123,7 +147,7 @@ export const healthRoutes: Route[] = [
     method: 'GET',
     path: '/v1/health/connect/*',
     needs: permission('service', 'read', ownService),
-    takes: ['index', 'wait', 'peer', 'tag', 'passing', 'near', 'node-meta', 'filter', 'cached'],
+    takes: ['index', 'wait', 'peer', 'sg', 'tag', 'passing', 'near', 'node-meta', 'filter', 'cached'],
     what: 'lists the mesh endpoints of a service with their checks; ?peer= for the gateways of a peer',
     handler: instanceList(
       (tables, name, peer) => tables.connectInstances(name, peer),

@@ -6,6 +6,7 @@ import { parseConfigEntry, type ConfigEntry } from '../mesh/config/config-entry.
 import type { OutcomeContext } from '../mesh/explain/outcome.ts'
 import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
 import type { AgentClient } from '../api-client/client.ts'
+import { listIfKnown } from './list-entries.ts'
 
 const kinds = [
   'service-intentions',
@@ -17,8 +18,9 @@ const kinds = [
   'exported-services',
   'jwt-provider',
   'mesh',
-  'sameness-group',
 ] as const
+/** The kinds that an agent of an earlier release, or Consul, may not know. */
+const newerKinds = ['imported-services', 'sameness-group'] as const
 
 export interface AgentEntries {
   entries: EntrySet
@@ -33,7 +35,10 @@ export async function agentEntries(client: AgentClient, more: readonly ConfigEnt
   // A partition's token may be denied /v1/agent/self. A discovery chain also reports the datacenter.
   const about =
     self.status === 403 ? await doing('reading the entries of the agent', client.call('GET', '/v1/discovery-chain/consul')) : self
-  const lists = await Promise.all([...kinds.map(kind => read<unknown[]>(`/v1/config/${kind}`)), listIfKnown(client, 'imported-services')])
+  const lists = await Promise.all([
+    ...kinds.map(kind => read<unknown[]>(`/v1/config/${kind}`)),
+    ...newerKinds.map(kind => listIfKnown(client, kind)),
+  ])
   const entries = lists.flat().map((each, i) => entryOf(each, `entry ${i} of the agent`))
   const { Config, Chain } = client.parse(about.body) as Partial<Record<'Config' | 'Chain', { Datacenter: string }>>
   const datacenter = (Config ?? Chain)!.Datacenter
@@ -50,12 +55,6 @@ interface Listed {
   PeerName?: string
   ConnectedWithProxy?: boolean
   ConnectNative?: boolean
-}
-
-/** Lists the config entries of a kind. Returns none if the agent is of an earlier release, which rejects an unknown kind with 400. */
-async function listIfKnown(client: AgentClient, kind: string): Promise<unknown[]> {
-  const { status, body } = await doing('reading the entries of the agent', client.call('GET', `/v1/config/${kind}`, {}, [400]))
-  return status === 400 ? [] : (client.parse(body) as unknown[])
 }
 
 /** Reads the config entries of gateways. They are parsed but not validated, because the API returns a certificate without its private key. */

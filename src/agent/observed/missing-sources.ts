@@ -3,12 +3,13 @@ import { compareText } from '../../lib/collections/order.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { type IntentionSource, ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import type { Suggestions } from '../../wire/observed.ts'
+import { changeView } from '../catalog/entries/change-view.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { ObservedService } from './observations.ts'
 import { EffectiveAccess } from '../../mesh/authorization/effective-access.ts'
 import { withoutOwnPartition } from '../../mesh/config/entry-partition.ts'
 
-type Source = Pick<IntentionSource, 'name' | 'peer' | 'partition' | 'action' | 'permissions'>
+type Source = Pick<IntentionSource, 'name' | 'peer' | 'partition' | 'samenessGroup' | 'action' | 'permissions'>
 
 /** Returns the source that applies to a local caller, if any. `pending` has sources of the service that may not be stored yet. */
 export function matchingSource(tables: Tables, caller: string, service: string, pending: readonly Source[] = []): Source | undefined {
@@ -17,7 +18,8 @@ export function matchingSource(tables: Tables, caller: string, service: string, 
     ServiceIntentions.parse({ kind: 'service-intentions', name: service, sources: pending }),
     tables.partitionName,
   ) as ServiceIntentions
-  const own = { ...added, sources: [...(stored(service)?.sources ?? []), ...added.sources] }
+  const { expand } = changeView(tables)
+  const own = { ...added, sources: [...(stored(service)?.sources ?? []), ...expand(added).sources] }
   const entries = { intentions: (name: string) => (name === service ? own : stored(name)), protocol: () => 'http' }
   return new EffectiveAccess(entries, { defaultAction: 'allow' }).of({ name: caller }, service).source
 }

@@ -6,6 +6,7 @@ import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
+import { listIfKnown } from '../list-entries.ts'
 import { agentCommand, checkFormat, commaSeparated, say, table, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { editEntry } from '../edit-entry.ts'
@@ -15,6 +16,7 @@ import { ownPartition } from '../own-partition.ts'
 interface Consumer {
   Peer?: string
   Partition?: string
+  SamenessGroup?: string
 }
 
 interface ExportedService {
@@ -87,7 +89,14 @@ async function exportService(call: AgentCall<Flags>): Promise<void> {
 
 async function unexportService(call: AgentCall<Flags>): Promise<void> {
   const { name, consumers, what } = parseFlags(call.flags)
+  const groups = await groupsWithAny(call, consumers)
   const editing = editExports(call, rows => {
+    const applying = rows.flatMap(row => (row.Name === '*' || isSameName(row.Name, name) ? (row.Consumers ?? []) : []))
+    const group = groups.find(each => applying.some(({ SamenessGroup = '' }) => isSameName(SamenessGroup, each)))
+    if (group)
+      throw new UserError(
+        `it would stay exported to the sameness group ${group}: remove the member or that export with "isthmus config write", or revoke a peer's calls with "isthmus unshare"`,
+      )
     const isListed = (service: string) => (each: Consumer) =>
       rows.some(row => isSameName(row.Name, service) && includes(row.Consumers, each))
     if (name !== '*' && consumers.some(isListed('*')))
@@ -98,6 +107,12 @@ async function unexportService(call: AgentCall<Flags>): Promise<void> {
   })
   await doing(`removing the export of ${what}`, editing)
   say(call.context, `Removed the export of ${what}`)
+}
+
+/** Returns the sameness groups that have one of the consumers as a member. An agent that does not know the kind has none. */
+async function groupsWithAny({ client }: AgentCall, consumers: readonly Consumer[]): Promise<string[]> {
+  const groups = (await listIfKnown(client, 'sameness-group')) as { Name: string; Members?: Consumer[] }[]
+  return groups.filter(({ Members }) => consumers.some(each => includes(Members, each))).map(each => each.Name)
 }
 
 function registerList(services: Command, context: CliContext): void {

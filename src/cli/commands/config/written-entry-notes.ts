@@ -4,14 +4,15 @@ import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import type { KnownNames } from '../../known-names.ts'
+import { groupCallerText } from '../intention/group-callers.ts'
 
 interface EntryView {
   Name: string
-  Sources?: { Name: string; Peer?: string; Partition?: string; Action?: string }[] | null
-  Services?: { Name: string; Consumers?: { Peer?: string; Partition?: string }[] | null }[] | null
+  Sources?: { Name: string; Peer?: string; Partition?: string; SamenessGroup?: string; Action?: string }[] | null
+  Services?: { Name: string; Consumers?: { Peer?: string; Partition?: string; SamenessGroup?: string }[] | null }[] | null
 }
 
-/** An intention, or the export of a service to one peer or partition. */
+/** An intention, or the export of a service to one peer, partition or sameness group. */
 interface Rule {
   /** Identifies the rule across writes. An intention keeps its key when only its action changes. */
   key: string
@@ -50,18 +51,21 @@ function without(rules: Rule[], others: Rule[]): Rule[] {
 }
 
 function intentionsOf({ Name: destination, Sources }: EntryView): Rule[] {
-  return (Sources ?? []).map(({ Name, Peer, Partition, Action }) => {
-    const source = shown({ service: Name, peer: Peer ?? '', partition: Peer ? undefined : Partition })
+  return (Sources ?? []).map(({ Name, Peer, Partition, SamenessGroup, Action }) => {
+    const source = SamenessGroup
+      ? groupCallerText(SamenessGroup, Name)
+      : shown({ service: Name, peer: Peer ?? '', partition: Peer ? undefined : Partition })
     const text = `${source} => ${destination} (${Action || 'permissions'})`
-    return { key: nameKey(source), text, services: Peer || Partition ? [destination] : [Name, destination], peer: Peer || undefined }
+    const services = Peer || Partition || SamenessGroup ? [destination] : [Name, destination]
+    return { key: nameKey(source), text, services, peer: Peer || undefined }
   })
 }
 
 function exportsOf({ Services }: EntryView): Rule[] {
   return (Services ?? []).flatMap(({ Name, Consumers }) =>
-    (Consumers ?? []).flatMap(({ Peer, Partition }) => {
-      const text = `${Name} to ${Peer || `the partition ${Partition}`}`
-      return Peer || Partition ? [{ key: nameKey(text), text, services: [Name], peer: Peer || undefined }] : []
+    (Consumers ?? []).flatMap(({ Peer, Partition, SamenessGroup }) => {
+      const text = `${Name} to ${Peer || (Partition ? `the partition ${Partition}` : `the sameness group ${SamenessGroup}`)}`
+      return Peer || Partition || SamenessGroup ? [{ key: nameKey(text), text, services: [Name], peer: Peer || undefined }] : []
     }),
   )
 }

@@ -19,9 +19,10 @@ interface Listed {
 export async function printDefaultPolicy({ client, context, sameAgent }: AgentCall, listed: Listed): Promise<void> {
   const { found, source, destination } = listed
   const decidesAll = found.some(
-    ({ SourceName, SourcePeer, SourcePartition, DestinationPartition, DestinationName, Action }) =>
+    ({ SourceName, SourcePeer, SourceSamenessGroup, SourcePartition, DestinationPartition, DestinationName, Action }) =>
       Action &&
       !SourcePeer &&
+      !SourceSamenessGroup &&
       SourcePartition === DestinationPartition &&
       SourceName === '*' &&
       (DestinationName === '*' || DestinationName === destination),

@@ -3,6 +3,7 @@ export interface IntentionView {
   ID?: string
   SourceName: string
   SourcePeer?: string
+  SourceSamenessGroup?: string
   SourcePartition?: string
   DestinationPartition?: string
   DestinationName: string

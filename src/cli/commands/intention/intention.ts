@@ -18,6 +18,7 @@ import { hiddenRecords } from '../../hidden-records.ts'
 import { printDefaultPolicy } from './default.ts'
 import type { IntentionView } from './intention-view.ts'
 import { warnAboutPeerCallers, warnAboutPeerNamesakes } from './same-names.ts'
+import { groupCallerText, parseGroupCaller, readGroupIntention } from './group-callers.ts'
 import { printIntentionNotes } from './notes.ts'
 import { noteMissingPeerings, warnOfExposedPaths } from './reach.ts'
 import { registerIntentionSuggest } from './suggest.ts'
@@ -184,6 +185,8 @@ function registerReaders(intention: Command, context: CliContext): void {
   })
   agentCommand(intention, 'get', 'Show an intention', context, async given => {
     const call = atDestination(given)
+    const ofGroup = call.args.length === 2 && parseGroupCaller(call.args[0]!)
+    if (ofGroup) return say(context, describe(await readGroupIntention(call.client, ofGroup, withoutNamespace(call.args[1]!))))
     const { source: name, destination, peer } = namesOf(call.args)
     const source = peer === undefined ? name : `peer:${peer}/${name}`
     const answer = await doing('reading the intention', call.client.call('GET', `${base}/exact`, { query: { source, destination } }, [404]))
@@ -198,6 +201,8 @@ function registerReaders(intention: Command, context: CliContext): void {
     const { service, partition } = splitPartition(asked)
     const isThere = partition !== undefined && !given.flags.source
     const [name, call] = isThere ? [service, { ...given, client: given.client.inPartition(partition) }] : [asked, given]
+    if (parseGroupCaller(name))
+      throw new UserError(`${name} is a caller in a sameness group; use isthmus intention list to see its intentions`)
     if (sourceNames(name)[1] !== undefined)
       throw new UserError(`${name} is a service of a peer; use isthmus intention list to see its intentions`)
     const query = { by: call.flags.source ? 'source' : 'destination', name }
@@ -233,6 +238,11 @@ function namesOf(args: string[]): Names {
   const [source, destination, ...more] = args
   if (source === undefined || destination === undefined || more.length > 0) {
     throw new UserError('Error: command requires exactly two arguments: source and destination')
+  }
+  if (parseGroupCaller(source)) {
+    throw new UserError(
+      `${source} is a caller in a sameness group; its intention is a source with SamenessGroup in: isthmus config read --kind service-intentions --name ${shellWord(destination)}\nChange it with "isthmus config write", and check one member's call with "isthmus why"`,
+    )
   }
   if (/^peer:|@/.test(destination)) {
     throw new UserError(`${destination} is a service of a peer: its operator decides who may call it, with intentions in that cluster`)
@@ -280,7 +290,8 @@ function sourceNames(source: string): [service: string, peer?: string] {
 }
 
 function sourceOf(intention: IntentionView): string {
-  const { SourcePartition: partition } = intention
+  const { SourcePartition: partition, SourceSamenessGroup: group } = intention
+  if (group) return groupCallerText(group, intention.SourceName)
   if (partition && partition !== intention.DestinationPartition) return `${partition}/default/${intention.SourceName}`
   return intention.SourcePeer ? `peer:${intention.SourcePeer}/${intention.SourceName}` : intention.SourceName
 }

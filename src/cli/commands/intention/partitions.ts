@@ -22,14 +22,14 @@ export function atDestination<Flags extends object>(call: AgentCall<Flags>): Age
   if (partition === undefined) return call
   const caller = splitPartition(source)
   const from = caller.partition ?? call.client.partition
-  const isOfPeer = /^peer:|@/.test(source)
-  if (from === undefined && !isOfPeer) {
+  const isRemote = /^(?:peer|group):|@/.test(source)
+  if (from === undefined && !isRemote) {
     const meant = shellWord(`PARTITION/default/${source.replace(/^default\//, '')}`)
     throw new UserError(
       `${destination} names its partition, and ${source} does not: write ${meant}, or give that of the source with --partition`,
     )
   }
-  const written = isOfPeer || from === partition ? caller.service : `${from}/default/${caller.service.replace(/^default\//, '')}`
+  const written = isRemote || from === partition ? caller.service : `${from}/default/${caller.service.replace(/^default\//, '')}`
   const sameAgent = `${call.sameAgent.replace(/ --partition \S+/, '')} --partition ${shellWord(partition)}`
   return { ...call, client: call.client.inPartition(partition), args: [written, service], sameAgent }
 }

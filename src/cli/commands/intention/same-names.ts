@@ -6,7 +6,7 @@ import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentCall } from '../../command.ts'
 
 interface ExportsView {
-  Services?: { Name: string; Consumers?: { Peer?: string }[] | null }[] | null
+  Services?: { Name: string; Consumers?: { Peer?: string; SamenessGroup?: string }[] | null }[] | null
 }
 
 /**
@@ -17,7 +17,9 @@ export async function warnAboutPeerCallers({ client, context, sameAgent }: Agent
   // A partition has at most one exported-services entry, which is named after the partition.
   const [entry] = await client.json<ExportsView[]>('GET', '/v1/config/exported-services').catch(() => [])
   const rows = (entry?.Services ?? []).filter(({ Name }) => Name === '*' || isSameName(Name, destination))
-  const peers = new Set(rows.flatMap(({ Consumers }) => (Consumers ?? []).flatMap(({ Peer }) => Peer || [])))
+  const peers = new Set(
+    rows.flatMap(({ Consumers }) => (Consumers ?? []).flatMap(({ Peer, SamenessGroup }) => Peer || (SamenessGroup ? 'PEER' : []))),
+  )
   if (peers.size === 0) return
   const named = `${source}@${peers.size === 1 ? [...peers][0] : 'PEER'}`
   context.stderr.write(
@@ -38,10 +40,15 @@ export async function warnAboutPeerNamesakes(
     // Ignore the error, because the intention was written successfully.
     return
   }
-  for (const { Name = '', Peer, Action, Permissions } of entry.Sources ?? []) {
+  for (const { Name = '', Peer, SamenessGroup, Action, Permissions } of entry.Sources ?? []) {
     const mayCall =
       Action === 'allow' || (Array.isArray(Permissions) && Permissions.some(each => (each as { Action?: string }).Action === 'allow'))
-    if (!Peer || !mayCall || !isSameName(Name, source)) continue
+    if (!mayCall || !isSameName(Name, source)) continue
+    if (typeof SamenessGroup === 'string')
+      context.stderr.write(
+        `This does not apply to ${Name} in the other members of the sameness group ${SamenessGroup}, which may still call ${destination}. To see that source: isthmus config read --kind service-intentions --name ${shellWord(destination)}${sameAgent}\n`,
+      )
+    if (!Peer) continue
     const named = `${Name}@${Peer}`
     context.stderr.write(
       `This does not apply to ${named}, a service of a peer, which is still allowed to call ${destination}. For the entry that denies it: isthmus intention create -deny ${shellWord(named)} ${shellWord(destination)}${sameAgent}\n`,

@@ -28,8 +28,10 @@ export function isUsedElsewhere(tables: Tables, service: string, namespace: stri
  * the claiming namespace could delete those entries and receive the calls itself.
  */
 function isAlias(tables: Tables, name: string): boolean {
-  const isOther = (to: { service?: string | undefined; peer?: string | undefined; partition?: string | undefined } = {}) =>
-    Boolean(to.peer) || (to.partition || tables.partitionName) !== tables.partitionName || !isSameName(to.service || name, name)
+  const isOther = (to: Partial<Record<'service' | 'peer' | 'partition' | 'samenessGroup', string | undefined>> = {}) =>
+    Boolean(to.peer || to.samenessGroup) ||
+    (to.partition || tables.partitionName) !== tables.partitionName ||
+    !isSameName(to.service || name, name)
   const splits = tables.configEntry('service-splitter', name).value?.splits
   const routes = tables.configEntry('service-router', name).value?.routes
   return (

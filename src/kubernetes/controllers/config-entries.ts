@@ -20,6 +20,7 @@ import { entryName, entryOf } from '../resources/specs.ts'
 import { isOperators, notesSource, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { Enforcement, type ResourceScope } from './enforcement.ts'
 import { EntryParts, refuseUndone, resourceMeta, withExpiry, type Plan } from './entry-parts.ts'
+import { refuseSuspendedMembers } from './peer-rules.ts'
 import { applySharing } from './sharing.ts'
 import { WorkQueue, type Scope } from './work-queue.ts'
 import { writeEntries } from './access-events.ts'
@@ -154,6 +155,7 @@ async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResou
   if (!defined) return undefined
   const entry = { ...defined, meta: resourceMeta(source) }
   if (isTenants && entry.kind === 'service-defaults' && entry.destination) throw operatorsOnly(scope, 'a resource with spec.destination')
+  if (entry.kind === 'sameness-group') refuseSuspendedMembers(scope, entry)
   if (entry.kind === 'mesh' && hasGateway(scope)) entry.peering ??= throughGateways
   // A resource that replaces an entry written outside Kubernetes must not silently drop that entry's restrictions. Intentions and imports
   // are exempt, because a resource does not replace the sources and exceptions that commands wrote.

@@ -13,7 +13,8 @@ import { hasItems, itemsOf, itemText, peerOfItem, type Item, type ItemEntry } fr
 import type { IntentionSource, ServiceIntentions } from '../../mesh/config/intention-entry.ts'
 import { deniedIfExpired, grantsAccess, isCaller } from '../../mesh/sharing/shares.ts'
 import { protocolOf } from '../../mesh/config/protocol.ts'
-import { nameKey } from '../../mesh/names/service-name.ts'
+import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
+import { asWritten } from '../../mesh/sharing/group-expansion.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
 import { type ResourceKind, entryKinds, sharingKinds } from '../resources/kinds.ts'
 import { mergePart, type Part, type Writer } from '../resources/merge.ts'
@@ -151,8 +152,10 @@ function operationsOf(id: string): [string, string] {
  * expired, even if the clock is set back.
  */
 export function withExpiry(source: IntentionSource, stored: ServiceIntentions | undefined): IntentionSource {
-  const { name, peer = '', expiresAt } = source
-  const isRecorded = stored?.sources.some(each => hasExpired(each) && isCaller(each, { name, peer }) && expiryOf(each) === expiresAt)
+  const { name, peer = '', samenessGroup, expiresAt } = source
+  const isSame = (each: IntentionSource) =>
+    samenessGroup ? each.samenessGroup === samenessGroup && isSameName(each.name, name) : isCaller(each, { name, peer })
+  const isRecorded = asWritten(stored)?.sources.some(each => hasExpired(each) && isSame(each) && expiryOf(each) === expiresAt)
   return deniedIfExpired(source, isRecorded ? Infinity : Date.now())
 }
 

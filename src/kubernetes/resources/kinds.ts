@@ -10,11 +10,15 @@ export interface ResourceKind {
   entry?: ConfigEntryKind
 }
 
+export const samenessGroupKind: ResourceKind = { kind: 'SamenessGroup', plural: 'samenessgroups', entry: 'sameness-group' }
+
+/** Resources are applied in this order, so a kind precedes those that refer to it. */
 export const entryKinds: readonly ResourceKind[] = [
   { kind: 'FileSystemCertificate', plural: 'filesystemcertificates', entry: 'file-system-certificate' },
   { kind: 'Mesh', plural: 'meshes', entry: 'mesh' },
   { kind: 'ProxyDefaults', plural: 'proxydefaults', entry: 'proxy-defaults' },
   { kind: 'JWTProvider', plural: 'jwtproviders', entry: 'jwt-provider' },
+  samenessGroupKind,
   { kind: 'ServiceDefaults', plural: 'servicedefaults', entry: 'service-defaults' },
   { kind: 'ServiceIntentions', plural: 'serviceintentions', entry: 'service-intentions' },
   { kind: 'ServiceResolver', plural: 'serviceresolvers', entry: 'service-resolver' },

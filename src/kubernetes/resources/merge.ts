@@ -127,6 +127,8 @@ function conflictText({ item, by, isOfCommand }: Held, { kind, name }: Part): st
 }
 
 function removalAdvice(source: IntentionSource, service: string): string {
+  const byEditing = `an operator removes it from service-intentions/${service}, in the web UI or with "isthmus config"`
+  if (source.samenessGroup) return byEditing
   const [caller, called] = [source.peer ? `${source.name}@${source.peer}` : source.name, service].map(each => shellWord(each))
   const command = source.peer ? `isthmus unshare ${called} --with ${caller}` : `isthmus intention delete ${caller} ${called}`
   const peer = source.peer && shellWord(source.peer)
@@ -134,7 +136,5 @@ function removalAdvice(source: IntentionSource, service: string): string {
   if (grantsAccess(source)) return `delete this resource, run "${command}", and apply it again`
   // `isthmus unshare` does not remove a denial, so advise editing the entry instead.
   const isKept = source.peer && (!hasExpired(source) || wasDenied(source))
-  return isKept
-    ? `an operator removes it from service-intentions/${service}, in the web UI or with "isthmus config"`
-    : `an operator runs: ${command}`
+  return isKept ? byEditing : `an operator runs: ${command}`
 }

@@ -1,10 +1,12 @@
 /** Warns about names in a resource that may be mistyped. The CLI makes the same checks through the HTTP API (cli/known-names.ts). */
 import { nearName } from '../../lib/text/near-name.ts'
 import type { ConfigEntry } from '../../mesh/config/config-entry.ts'
+import { groupsNamedBy } from '../../mesh/sharing/group-expansion.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
 import type { Scope } from '../controllers/work-queue.ts'
 import { addressesOf } from '../endpoint-index.ts'
-import { isOperators } from './status.ts'
+import { samenessGroupKind } from './kinds.ts'
+import { isOperators, sourceMeta } from './status.ts'
 
 /** Warns about the name of a Service whose pods have another mesh name. Only the operator's resources see other namespaces. */
 function serviceNote(scope: Scope, resource: CustomResource, name: string): string | undefined {
@@ -40,8 +42,26 @@ export function nameNotes(scope: Scope, resource: CustomResource, services: read
 }
 
 export function entryNameNotes(scope: Scope, resource: CustomResource, entry: ConfigEntry): string[] {
+  return [...unknownNameNotes(scope, resource, entry), ...groupsNamedBy(entry).flatMap(name => deletedGroupNote(scope, name) ?? [])]
+}
+
+/** A deleted resource has no status, so the resources that keep its group alive report that. */
+function deletedGroupNote({ cluster, parts }: Scope, name: string): string | undefined {
+  const source = parts.tables.configEntry('sameness-group', name).value?.meta?.[sourceMeta]
+  if (source === undefined || cluster.resources.get(samenessGroupKind)!.items.has(source)) return undefined
+  return `the SamenessGroup ${name} was deleted, but stays in effect until no entry or prepared query names it; remove it from this resource`
+}
+
+function unknownNameNotes(scope: Scope, resource: CustomResource, entry: ConfigEntry): string[] {
+  if (entry.kind === 'sameness-group')
+    return nameNotes(
+      scope,
+      resource,
+      [],
+      entry.members.flatMap(each => each.peer || []),
+    )
   if (entry.kind === 'service-intentions') {
-    const local = entry.sources.flatMap(({ name, peer, partition }) => (peer || partition ? [] : name))
+    const local = entry.sources.flatMap(({ name, peer, partition, samenessGroup }) => (peer || partition || samenessGroup ? [] : name))
     return nameNotes(
       scope,
       resource,

@@ -1,7 +1,7 @@
 /** The fields of config entries that the forms know, and functions that describe them briefly. Forms copy all other fields unchanged. */
 import type { ServiceName } from '../mesh/explain/why-report.ts'
 import type { Entry } from '../wire/ui-views.ts'
-import { isSame } from './text.ts'
+import { isSame, nameText } from './text.ts'
 
 export interface Jwt {
   Providers?: { Name: string; VerifyClaims?: { Path: string[]; Value: string }[] }[]
@@ -27,6 +27,7 @@ export interface Source {
   Name: string
   Peer?: string
   Partition?: string
+  SamenessGroup?: string
   Action?: string
   Permissions?: Permission[]
   Description?: string
@@ -43,28 +44,36 @@ export interface Exports extends Entry {
   Services?: { Name: string; Consumers?: Consumer[] }[]
 }
 
-/** A consumer has either `Peer` or `Partition`. */
+/** A consumer has exactly one of these fields. */
 export interface Consumer {
   Peer?: string
   Partition?: string
+  SamenessGroup?: string
 }
+
+/** A service in a peer, a partition or the members of a sameness group. */
+export type Party = ServiceName & { group?: string | undefined }
 
 export interface Splitter extends Entry {
   Splits?: { Weight: number; Service?: string; ServiceSubset?: string; Peer?: string; Partition?: string }[]
 }
 
-/** Returns one item for each pair of exported service and consumer. `peer` and `partition` name the consumer. */
-export function exportsOf(entry: Exports | null | undefined): ServiceName[] {
+/** Returns one item for each pair of exported service and consumer. `peer`, `partition` or `group` names the consumer. */
+export function exportsOf(entry: Exports | null | undefined): Party[] {
   return (entry?.Services ?? []).flatMap(({ Name, Consumers = [] }) =>
-    Consumers.flatMap(({ Peer = '', Partition }) =>
-      Peer || Partition ? { service: Name, peer: Peer, partition: Partition || undefined } : [],
+    Consumers.flatMap(({ Peer = '', Partition, SamenessGroup: group }) =>
+      Peer || Partition || group ? { service: Name, peer: Peer, partition: Partition || undefined, group } : [],
     ),
   )
 }
 
 /** Returns the caller of an intention source. `partition` is left unset if the source names `own`, the current partition. */
-export function callerOf({ Name, Peer = '', Partition }: Source, own: string): ServiceName {
-  return { service: Name, peer: Peer, partition: Peer || !Partition || isSame(Partition, own) ? undefined : Partition }
+export function callerOf({ Name, Peer = '', Partition, SamenessGroup: group }: Source, own: string): Party {
+  return { service: Name, peer: Peer, partition: Peer || !Partition || isSame(Partition, own) ? undefined : Partition, group }
+}
+
+export function partyText(party: Party): string {
+  return party.group ? `${party.service} in group ${party.group}` : nameText(party)
 }
 
 /** Describes an HTTP match, such as `GET /items*, x-user = a`. The text is empty if every request matches. */

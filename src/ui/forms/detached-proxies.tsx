@@ -17,7 +17,7 @@ const maxNames = 20
 function appliers({ entries, calls }: Props): string[] {
   return entries.flatMap(({ Kind, Name }) => {
     if (Kind === 'service-intentions' || Kind.endsWith('-gateway')) return Name
-    if (Kind === 'proxy-defaults' || Kind === 'mesh' || Kind === 'jwt-provider') return '*'
+    if (Kind === 'proxy-defaults' || Kind === 'mesh' || Kind === 'jwt-provider' || Kind === 'sameness-group') return '*'
     if (Kind === 'exported-services') return calls.map(each => each.Destination)
     return [...(Kind === 'service-defaults' ? [Name] : []), ...calls.map(each => each.Source)]
   })

@@ -13,6 +13,7 @@ const templates: Record<string, object> = {
   'service-router': { Routes: [{ Match: { HTTP: { PathPrefix: '/v2' } }, Destination: { Service: '' } }] },
   'service-splitter': { Splits: [{ Weight: 100 }] },
   'service-resolver': { Failover: { '*': { Targets: [{ Peer: '' }] } } },
+  'sameness-group': { IncludeLocal: true, DefaultForFailover: false, Members: [{ Peer: '' }] },
   'proxy-defaults': { Name: 'global', Config: { protocol: 'http' } },
   'imported-services': { Services: [{ Name: '', Callers: [''] }] },
   'jwt-provider': { Issuer: '', JSONWebKeySet: { Local: { JWKS: '' } } },

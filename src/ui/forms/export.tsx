@@ -1,11 +1,11 @@
-/** Adds the export of a service to another partition to the exported-services entry, or removes it. share.tsx handles exports to peers. */
+/** Adds the export of a service to another partition or a sameness group to the exported-services entry, or removes it. share.tsx handles exports to peers. */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import { exportsOf, type Consumer, type Exports } from '../entries.ts'
+import { exportsOf, type Consumer, type Exports, type Party } from '../entries.ts'
 import { readEntry } from '../live/api.ts'
 import { useOwnPartition } from '../live/partitions.ts'
 import { openDialog, openLoaded } from '../parts/dialog.tsx'
-import { PartitionField, ServiceField } from '../parts/fields.tsx'
+import { GroupField, PartitionField, ServiceField } from '../parts/fields.tsx'
 import { isSame } from '../text.ts'
 import { ChangeForm, preview, Review, type Change } from './change.tsx'
 import { demandLocal } from './typed-names.ts'
@@ -19,13 +19,15 @@ export const addExport = (given: ServiceName) => openDialog(<ExportForm {...give
 function ExportForm(given: ServiceName) {
   const [service, setService] = useState(given.service)
   const [partition, setPartition] = useState(given.partition ?? '')
+  const [group, setGroup] = useState('')
   const own = useOwnPartition()
   const plan = async (): Promise<Change<Exports>[]> => {
     if (service !== given.service) demandLocal(service, 'Name a service of this partition.')
     const before = await readEntry<Exports>(kind, own)
-    const consumer: Consumer = { Partition: partition }
+    if (!group && !partition) throw new Error('Choose a partition or a sameness group.')
+    const consumer: Consumer = group ? { SamenessGroup: group } : { Partition: partition }
     if (exportsOf(before).some(each => isSame(each.service, service) && isConsumer(consumer, each)))
-      throw new Error(`${service} is exported to ${partition} already.`)
+      throw new Error(`${service} is exported to ${group || partition} already.`)
     const rows = before?.Services ?? []
     const row = rows.find(each => isSame(each.Name, service))
     const next = { Name: service, ...row, Consumers: [...(row?.Consumers ?? []), consumer] }
@@ -35,19 +37,22 @@ function ExportForm(given: ServiceName) {
   return (
     <ChangeForm title="Export a service" plan={plan}>
       <p class="muted">
-        The partition learns the instances of the service and their health. Its callers are denied until an intention allows them.
+        {group ? 'Each member' : 'The partition'} learns the instances of the service and their health. Its callers are denied until an
+        intention allows them.
       </p>
       <div class="fields">
         <ServiceField label="Service" required placeholder="Name, or * for all" peer="" value={service} onChange={setService} />
-        <PartitionField label="Partition" required placeholder="" value={partition} onChange={setPartition} />
+        {!group && <PartitionField label="Partition" required placeholder="" value={partition} onChange={setPartition} />}
+        <GroupField label="Sameness group" value={group} onChange={setGroup} />
       </div>
     </ChangeForm>
   )
 }
 
-const isConsumer = ({ Peer, Partition }: Consumer, of: ServiceName) => isSame(Peer, of.peer) && isSame(Partition, of.partition)
+const isConsumer = ({ Peer, Partition, SamenessGroup }: Consumer, of: Party) =>
+  isSame(Peer, of.peer) && isSame(Partition, of.partition) && isSame(SamenessGroup, of.group)
 
-export function removeExport(exported: ServiceName, own: string): void {
+export function removeExport(exported: Party, own: string): void {
   openLoaded(async () => {
     const before = await readEntry<Exports>(kind, own)
     if (!before) throw new Error('No service is exported any more.')

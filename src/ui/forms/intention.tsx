@@ -1,12 +1,11 @@
 /** Creates, edits and deletes one intention: one source of a service-intentions entry. The other sources stay as they are stored. */
 import { useState } from 'preact/hooks'
-import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import { callerOf, type Intentions, type Jwt, type Source } from '../entries.ts'
+import { callerOf, type Intentions, type Jwt, type Party, type Source } from '../entries.ts'
 import { conflict, readEntry } from '../live/api.ts'
 import { useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
-import { Choice, Field, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
+import { Choice, Field, GroupField, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
 import { useExpiredAt } from '../parts/partner.tsx'
 import { Notice } from '../parts/status.tsx'
 import { date, isSame } from '../text.ts'
@@ -19,18 +18,26 @@ const kind = 'service-intentions'
 const isEqual = (a: unknown, b: unknown) => JSON.stringify(a) === JSON.stringify(b)
 
 function sourceIn(entry: Intentions | null, wanted: Source, own: string): Source | undefined {
-  const { service, peer, partition } = callerOf(wanted, own)
+  const { service, peer, partition, group } = callerOf(wanted, own)
   return entry?.Sources?.find(each => {
     const caller = callerOf(each, own)
-    return isSame(caller.service, service) && isSame(caller.peer, peer) && isSame(caller.partition, partition)
+    return (
+      isSame(caller.service, service) && isSame(caller.peer, peer) && isSame(caller.partition, partition) && isSame(caller.group, group)
+    )
   })
 }
 
 /** Opens the form for the intention between this caller and destination, or for a new one if none exists. Either name may be empty. */
-export function editIntention({ service, peer, partition }: ServiceName, destination: string): void {
+export function editIntention({ service, peer, partition, group }: Party, destination: string): void {
   openLoaded(async () => {
     const entry = destination ? await readEntry<Intentions>(kind, destination) : null
-    return <IntentionForm entry={entry} named={{ Name: service, Peer: peer || undefined, Partition: partition }} to={destination} />
+    return (
+      <IntentionForm
+        entry={entry}
+        named={{ Name: service, Peer: peer || undefined, Partition: partition, SamenessGroup: group }}
+        to={destination}
+      />
+    )
   })
 }
 
@@ -68,14 +75,17 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
     if (to === '') demandLocal(destination, 'Its own cluster decides who may call it: write the intention there.')
     // Parse only a name that the user typed. A prefilled name belongs to a stored or registered service, and is used as it is.
     const chosen = { service: source.Name, peer: source.Peer ?? '', partition: source.Partition }
-    const { service, peer, partition } = source.Name === named.Name || stored ? chosen : typedService(chosen, peers)
+    const { service, peer, partition } = source.Name === named.Name || source.SamenessGroup || stored ? chosen : typedService(chosen, peers)
     const decision = isPerRequest ? { Action: undefined, Permissions: permissions } : { Action: action, Permissions: undefined }
     return [
       ...(needsHttp && becomesHttp === destination ? [await toHttp(destination)] : []),
       await replaceBy([{ ...source, Name: service, Peer: peer || undefined, Partition: partition, ...decision }]),
     ]
   }
-  const typedLocal = [source.Peer || source.Partition || stored || isForeign(source.Name) ? '*' : source.Name, to ? '*' : destination]
+  const typedLocal = [
+    source.Peer || source.Partition || source.SamenessGroup || stored || isForeign(source.Name) ? '*' : source.Name,
+    to ? '*' : destination,
+  ]
   const notes = [...new Set(typedLocal)]
     .filter(
       name =>
@@ -93,9 +103,11 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
       {stored && expiredAt && (
         <Notice tone="warn">
           This share expired on {date(expiredAt)}. Allowing the caller here does not restore its paths, methods or export.{' '}
-          <button type="button" class="link" onClick={() => openShare(to, callerOf(stored, own))}>
-            Renew the share
-          </button>
+          {!stored.SamenessGroup && (
+            <button type="button" class="link" onClick={() => openShare(to, callerOf(stored, own))}>
+              Renew the share
+            </button>
+          )}
         </Notice>
       )}
       <div class="fields">
@@ -109,13 +121,15 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
           value={source.Name}
           onChange={Name => setSource({ ...source, Name })}
         />
-        <PeerField
-          label="Cluster of the caller"
-          disabled={!!stored}
-          value={source.Peer}
-          onChange={peer => setSource({ ...source, Peer: peer || undefined, Partition: undefined })}
-        />
-        {!source.Peer && (
+        {!source.SamenessGroup && (
+          <PeerField
+            label="Cluster of the caller"
+            disabled={!!stored}
+            value={source.Peer}
+            onChange={peer => setSource({ ...source, Peer: peer || undefined, Partition: undefined })}
+          />
+        )}
+        {!source.Peer && !source.SamenessGroup && (
           <PartitionField
             label="Partition of the caller"
             disabled={!!stored}
@@ -123,6 +137,12 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
             onChange={text => setSource({ ...source, Partition: text || undefined })}
           />
         )}
+        <GroupField
+          label="Sameness group of the caller"
+          disabled={!!stored}
+          value={source.SamenessGroup}
+          onChange={group => setSource({ ...source, SamenessGroup: group || undefined, Peer: undefined, Partition: undefined })}
+        />
         <ServiceField
           label="Called service"
           required

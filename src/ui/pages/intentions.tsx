@@ -1,5 +1,5 @@
 /** Intentions, one row for each caller of a service. */
-import { callerOf, jwtText, matchText, type Intentions, type Source } from '../entries.ts'
+import { callerOf, jwtText, matchText, partyText, type Intentions, type Source } from '../entries.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { useHasPartitions, useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
@@ -7,7 +7,7 @@ import { Empty, Page, Show, Unreadable } from '../parts/page.tsx'
 import { usePartner, useExpiredAt } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
-import { date, nameText } from '../text.ts'
+import { date } from '../text.ts'
 
 export function IntentionsPage() {
   const fallback = useView('cluster').value?.defaultIntention
@@ -46,7 +46,7 @@ export function IntentionTable({ only }: { only?: (source: Source, destination: 
         .filter(source => only?.(source, entry.Name) ?? true)
         .map(source => {
           const caller = callerOf(source, own)
-          return { entry, source, caller, id: `${nameText(caller)} to ${entry.Name}` }
+          return { entry, source, caller, id: `${partyText(caller)} to ${entry.Name}` }
         }),
     )
   return (

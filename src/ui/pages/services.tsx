@@ -2,7 +2,7 @@
 import { useMemo } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ServiceRow } from '../../wire/ui-views.ts'
-import { callerOf } from '../entries.ts'
+import { callerOf, partyText } from '../entries.ts'
 import { editEntry } from '../forms/entry.tsx'
 import { editIntention } from '../forms/intention.tsx'
 import { editSplit } from '../forms/split.tsx'
@@ -187,7 +187,7 @@ export function ServicePage({ get }: Route) {
             </button>
           }
         >
-          <IntentionTable only={(from, to) => to === '*' || isSame(to, service) || isSame(nameText(callerOf(from, own)), service)} />
+          <IntentionTable only={(from, to) => to === '*' || isSame(to, service) || isSame(partyText(callerOf(from, own)), service)} />
         </Card>
       )}
       {tab === 'Exports' && <SharesCard service={service} peer="" />}

@@ -18,10 +18,10 @@ import { date, isSame, messageOf } from '../text.ts'
 import { AppsCard } from './apps.tsx'
 import { CallersCard } from './imports.tsx'
 
-/** Fetches the shares again whenever the exports, the intentions or the status change. Unlike the status, they need no `peering:read`. */
+/** Fetches the shares again whenever the exports, intentions, groups or status change. Unlike the status, they need no `peering:read`. */
 function useShares(): Loaded<ShareRow[]> {
   const [exports, intentions] = [useView('entry', exportsEntry(useOwnPartition())), useView('entries', { kind: 'service-intentions' })]
-  const partners = useView('partners').value
+  const [partners, groups] = [useView('partners').value, useView('entries', { kind: 'sameness-group' }).value]
   const [shares, setShares] = useState<Loaded<ShareRow[]>>({})
   useEffect(() => {
     if (exports.value === undefined) return setShares({})
@@ -31,7 +31,7 @@ function useShares(): Loaded<ShareRow[]> {
       (error: unknown) => isLatest && setShares({ error: { status: 0, text: messageOf(error) } }),
     )
     return () => void (isLatest = false)
-  }, [exports, intentions, partners])
+  }, [exports, intentions, groups, partners])
   return exports.error ? { error: exports.error } : shares
 }
 
@@ -72,16 +72,16 @@ function Actions(row: ShareRow) {
   )
 }
 
-/** Shows the caller as a button that opens its intention, which may have rules beyond paths and methods. */
-function CallerName({ Service, Caller, Peer }: ShareRow) {
-  const name = <Name service={Caller} peer={Peer} />
+/** Shows the caller as a button that opens its intention, which may have rules beyond paths and methods, or name a sameness group. */
+function CallerName({ Service, Caller, Peer, Group }: ShareRow) {
+  const name = <Name service={Caller} peer={Peer} group={Group} />
   if (Caller === '') return name
   return (
     <button
       type="button"
       class="link"
       aria-label={`Edit ${Caller === '*' ? 'any service' : Caller}@${Peer} to ${Service}`}
-      onClick={() => editIntention({ service: Caller, peer: Peer }, Service)}
+      onClick={() => editIntention(Group ? { service: Caller, peer: '', group: Group } : { service: Caller, peer: Peer }, Service)}
     >
       {name}
     </button>

@@ -121,6 +121,13 @@ export function PartitionField(props: Props) {
   return <Field placeholder="This partition" {...props} trims suggestions={others} onChange={text => props.onChange(text.toLowerCase())} />
 }
 
+/** Selects a sameness group. The field is hidden if there is none. */
+export function GroupField(props: Props) {
+  const groups = useView('entries', { kind: 'sameness-group' }).value ?? []
+  if (groups.length === 0 && !props.value) return null
+  return <Select {...props} options={[['', 'None'], ...groups.map(({ Name }) => [Name, Name] as const)]} />
+}
+
 export function Choice({ label, value, onChange, options }: Props & { options: Options }) {
   const name = useId()
   return (

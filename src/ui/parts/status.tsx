@@ -1,6 +1,7 @@
 /** Components that show states and names consistently on all pages. Each state has a colour, an icon and a word. */
 import type { ComponentChildren } from 'preact'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
+import type { Party } from '../entries.ts'
 import { partitions } from '../live/partitions.ts'
 import { useValue } from '../live/state.ts'
 import { serviceHref } from '../route.ts'
@@ -46,12 +47,13 @@ function deciderLabel(targets: readonly string[]): string {
 }
 
 /** Shows a service name. A name with "@" or surrounding whitespace is quoted, so that it cannot be mistaken for another service. */
-export function Name({ service, peer, partition }: ServiceName) {
+export function Name({ service, peer, partition, group }: Party) {
   return (
     <span class="name">
       {partition && <span class="peer">{partition}/default/</span>}
       {service === '*' ? <em>any service</em> : <bdi>{/@|^\s|\s$/.test(service) ? `"${service}"` : service}</bdi>}
       {peer && <span class="peer">@{peer}</span>}
+      {group && <span class="peer"> in group {group}</span>}
     </span>
   )
 }

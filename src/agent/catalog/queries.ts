@@ -113,7 +113,7 @@ export class Queries {
     return this.#names
   }
 
-  /** Executes the query of a name or id, or looks a service up in a sameness group. Returns undefined if there is no such query. */
+  /** Executes the query of a name or id, or a lookup in a sameness group. Returns undefined if there is no such query or group. */
   answer(
     asked: string | GroupLookup,
     visibleTo?: (secretId: string) => ExecutionOptions['visible'],
@@ -128,7 +128,7 @@ export class Queries {
         isShuffled: boolean
       }
     | undefined {
-    const query = typeof asked === 'string' ? this.resolve(asked) : queryFor(asked)
+    const query = typeof asked === 'string' ? this.resolve(asked) : this.#queryFor(asked)
     if (!query) return undefined
     const { nodes, datacenter, peerName, partition } = this.execute(query, { visible: visibleTo?.(query.token) })
     return {
@@ -162,6 +162,12 @@ export class Queries {
       if (found.length > 0) return { ...placed(found, peer, failovers), ...(partition && { partition }) }
     }
     return placed([], service.peer, Math.max(0, places.length - 1))
+  }
+
+  /** A missing group has no result, so that a client agent caches none: it may move to an older server, which refuses such a name. */
+  #queryFor({ group, service, tag, onlyPassing }: GroupLookup): PreparedQuery | undefined {
+    if (!this.#tables.configEntry('sameness-group', group).value) return undefined
+    return PreparedQuery.parse({ service: { service, samenessGroup: group, tags: tag === '' ? null : [tag], onlyPassing } })
   }
 
   #find(query: PreparedQuery, peer: string, connect: boolean): CheckServiceNode[] {
@@ -284,10 +290,6 @@ export function chosenBy({ service }: PreparedQuery, instances: readonly CheckSe
       hasMeta(instance.service.meta, service.serviceMeta) &&
       hasTags(instance.service.tags, service.tags ?? []),
   )
-}
-
-function queryFor({ group, service, tag, onlyPassing }: GroupLookup): PreparedQuery {
-  return PreparedQuery.parse({ service: { service, samenessGroup: group, tags: tag === '' ? null : [tag], onlyPassing } })
 }
 
 /** Returns the places in which a query looks for instances, in order. `partition` is set only for another partition. */

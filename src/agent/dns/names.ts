@@ -17,7 +17,7 @@ export interface Names {
   instances(kind: InstanceKind, service: string, peer: string): Found<readonly NamedInstance[]>
   node(node: string, peer: string): Found<NamedNode | undefined>
   virtualAddress(service: string, peer: string): Found<string | undefined>
-  /** Executes the prepared query of this name or id, or a lookup in a sameness group. Returns undefined if there is no such query. */
+  /** Executes the prepared query of this name or id, or a lookup in a sameness group. Returns undefined if it does not exist. */
   query(asked: string | GroupLookup): NamedQuery | undefined
   /**
    * Returns `NODE.node.DC` or `SERVICE.service.DC` for an address in the agent's partition. Outside the default partition,

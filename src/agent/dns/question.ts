@@ -98,7 +98,8 @@ export function parseForm(match: ZoneMatch, type: number, datacenter = ''): Form
 function isKeyword(labels: readonly string[], at: number, datacenter: string): boolean {
   if (!keywords.has(labels[at]!)) return false
   const next = labels[at + 1]
-  return (next !== 'ap' && next !== 'sg') || datacenter === next || !labels.slice(0, at).some(label => keywords.has(label))
+  if ((next !== 'ap' && next !== 'sg') || next === datacenter) return true
+  return !labels.slice(0, at).some(label => (next === 'sg' ? label === 'service' : keywords.has(label)))
 }
 
 /** True for names that only have other names below them: the zone, `service.consul`, `_tcp.service.dc1.consul`, `east.peer.consul`, `ap.dc1.dc.consul`. */

@@ -146,4 +146,5 @@ t.test('a template takes its sameness group from the requested name', async t =>
   await queries.create(template('in-', { samenessGroup: '${name.suffix}' }))
   t.match(queries.execute(queries.resolve('in-g')!), { peerName: 'east', failovers: 1 }, 'the second member has the instance')
   t.same(queries.answer('in-missing')?.nodes, [], 'a missing group has no instances')
+  t.equal(queries.answer({ group: 'missing', service: 'web', tag: '' }), undefined, 'DNS gets no result that a client agent would cache')
 })

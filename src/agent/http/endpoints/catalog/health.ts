@@ -1,4 +1,7 @@
-/** /v1/health: instances with their nodes and checks. With ?peer= only those imported from this peer, and with ?sg= those of one member of that sameness group. */
+/**
+ * /v1/health: instances with their nodes and checks. With ?peer= only those imported from this peer, and with ?sg= those of one member of
+ * that sameness group.
+ */
 import { encode } from '../../../../lib/shape.ts'
 import { HealthCheck } from '../../../../mesh/catalog/check.ts'
 import { Freshness } from '../../../../mesh/peering/freshness.ts'

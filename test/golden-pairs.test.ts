@@ -88,11 +88,21 @@ async function configWrite(given: Record<string, unknown>, { configEntries }: Ca
   }
 }
 
-/** Consul 1.16 refuses these members of later releases as unknown keys. */
-const laterMembers: [refusal: RegExp, ours: unknown][] = [
-  [/key "RateLimits"$/, { status: 200, text: 'true' }],
-  [/key "Sources.*\.Contains"$/, { status: 200, text: 'true' }],
+/** Consul 1.16 refuses these features of later releases and of Consul Enterprise, which isthmus has. */
+const laterFeatures = [
+  /key "RateLimits"$/,
+  /key "Sources.*\.Contains"$/,
+  /sameness.?group.*enterprise/i,
+  /failover policies requires Consul Enterprise$/,
+  /^Prioritize-by-locality requires/,
 ]
+
+/** Returns the response of isthmus to an entry that Consul refuses only for such a feature. The recordings name only missing groups. */
+function laterResponse({ given, expect }: Pair): unknown {
+  if (!laterFeatures.some(refusal => refusal.test((expect as { text?: string }).text ?? ''))) return undefined
+  const [, group] = /"SamenessGroup":("\w+")/.exec(JSON.stringify(given)) ?? []
+  return group ? { status: 500, text: `there is no sameness-group ${group}; write that entry first` } : { status: 200, text: 'true' }
+}
 
 const subjects: Record<string, (given: Record<string, unknown>, scene: CatalogScene) => unknown> = {
   chain,
@@ -108,7 +118,7 @@ for (const [subject, run] of Object.entries(subjects)) {
       const scene = await catalogScene()
       for (const { note, given, expect } of pairs ?? [single as Pair]) {
         for (const body of before) await scene.configEntries.write(entryOf(body))
-        const ours = laterMembers.find(([refusal]) => refusal.test((expect as { text?: string }).text ?? ''))?.[1]
+        const ours = laterResponse({ given, expect })
         t.strictSame(await run({ ...base, ...given }, scene), ours ?? expect, `${file}: ${note ?? JSON.stringify(given).slice(0, 200)}`)
       }
       await scene.close()

@@ -2,7 +2,6 @@
  * Replays recorded HTTP requests against an agent and compares the responses. Ids, indexes, times and certificates are ignored. If a request contains a value
  * of an earlier response, such as `?cas=129`, our value is used instead.
  */
-import { noNamespaces } from '../../src/mesh/names/partition-name.ts'
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { request as httpRequest } from 'node:http'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -307,7 +306,7 @@ class Normalizer {
   }
 }
 
-/** Removes what isthmus adds after Consul's words when it refuses a namespace. */
+/** Removes what isthmus adds after Consul's words about a feature that it lacks. */
 export function consulsPart(text: string): string {
-  return text.replaceAll(noNamespaces, '')
+  return text.replace(/; isthmus has no .*/g, '')
 }

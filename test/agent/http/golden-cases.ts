@@ -228,6 +228,7 @@ function isAbsent(name: string): boolean {
 const answer = 'status headers.content-type body'
 const tells = 'of the configuration only what clients read is shown; there is no Raft, no Serf and no Go'
 const ofSelf = 'body.DebugConfig body.Stats.build body.Stats.raft body.Stats.runtime body.Stats.serf_lan body.Stats.serf_wan'
+const groups = 'isthmus has sameness groups'
 const partitions = 'there are admin partitions'
 const ofRead = ['knownleader', 'lastcontact', 'query-backend', 'index'].map(name => `headers.x-consul-${name}`).join(' ')
 const forgets = 'a bug of Consul: who dials a peering loses the meta it was given'
@@ -240,6 +241,9 @@ export const differences: ReadonlyMap<string, Difference> = new Map([
   ...because('metrics are our own', 'agent', 'metrics-prometheus', 'headers.content-type body'),
   ...because(tells, 'agent', 'self', ofSelf),
   ...because(partitions, 'config', '58-resolver-partition', answer),
+  ...because(groups, 'config', '57-resolver-failover-sg 98c-exported-sg', 'body'),
+  ...because(groups, 'config', 'a0-sameness', answer),
+  ...because(groups, 'query', '38-create-sameness', 'body'),
   ...because(partitions, 'general', 'partition-header-ce', 'body'),
   ...because(partitions, 'general', 'partition-query-ce', `${answer} ${ofRead} headers.x-consul-effective-consistency`),
   ...because(

@@ -119,7 +119,11 @@ export async function members(call: Call): Promise<Reply> {
   const wan = call.query.has('wan')
   const segment = call.query.get('segment')
   if (wan && segment !== '' && segment !== '_all') throw badRequest('Cannot provide a segment with wan=true')
-  if (segment !== '' && segment !== '_all') throw new MeshError('invalid', 'Network segments are not supported in this version of Consul')
+  if (segment !== '' && segment !== '_all')
+    throw new MeshError(
+      'invalid',
+      'Network segments are not supported in this version of Consul; isthmus has no segments: leave ?segment= out',
+    )
   const { roster, config } = call.agent
   const others = roster.list().filter(each => !wan || each.isServer)
   const all = [

@@ -24,7 +24,7 @@ t.test('resources converge in whichever order they are applied and deleted', asy
   await apply('shop', 'serviceintentions/api', intentions(webOfGroup))
   await apply('isthmus', 'exportedservices/default', exported('api'))
   t.match(await apply('shop', 'samenessgroups/g', group('west')), /^False .*create it in the namespace isthmus/, 'a team defines no group')
-  t.equal(await apply('isthmus', 'samenessgroups/g', group('west', 'north')), 'True there is no peering north yet')
+  t.match(await apply('isthmus', 'samenessgroups/g', group('west', 'north')), /^True there is no peering north yet/)
   t.equal(await status('shop', 'serviceresolvers/api'), 'True', 'the waiting resources are applied')
   t.same(
     [exports(), callers()],
@@ -54,6 +54,52 @@ t.test('a team needs the right to share with every member', async t => {
   t.match(await status('shop', 'serviceintentions/api'), /^False .*may not share with south/, 'a new member is checked too')
   await apply('isthmus', 'exportedservices/default', exported('api'))
   t.equal(await status('shop', 'serviceintentions/api'), 'True', "the operator's export to the group leaves the callers to the team")
+})
+
+t.test('a refused source opens nothing that it had restricted', async t => {
+  const { apply, status, cli, callers } = await groupScene(t)
+  await apply('isthmus', 'samenessgroups/g', group('west'))
+  await apply('isthmus', 'exportedservices/default', { services: [{ name: 'api', consumers: [{ peer: 'west' }] }] })
+  await apply('shop', 'servicedefaults/api', { protocol: 'http' })
+  const restricted = { name: 'web', samenessGroup: 'g', permissions: [{ action: 'allow', http: { pathPrefix: '/public' } }] }
+  t.equal(await apply('shop', 'serviceintentions/api', intentions({ name: '*', peer: 'west', action: 'allow' }, restricted)), 'True')
+  const before = callers()
+  await apply('isthmus', 'samenessgroups/g', group('west', 'north'))
+  t.match(await status('shop', 'serviceintentions/api'), /^False .*may not share with north/)
+  const cases = [{ source: 'web@west', destination: 'api', path: '/admin', expect: 'deny' }]
+  t.match(await cli('intention test -', { cases }), /^0 1 passed/, "the peer's wildcard does not admit the restricted caller")
+  await apply('isthmus', 'samenessgroups/g', group('west'))
+  await status('shop', 'serviceintentions/api')
+  t.same(callers(), before, 'the source returns once it is permitted')
+})
+
+t.test('removing a member from the resource revokes the callers that the group had held back', async t => {
+  const { apply, status, callers } = await groupScene(t)
+  await apply('isthmus', 'exportedservices/default', exported('api'))
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['shop'] })
+  await apply('shop', 'serviceintentions/api', intentions({ name: '*', peer: 'west', action: 'allow' }, { ...webOfGroup, action: 'deny' }))
+  t.equal(await apply('isthmus', 'samenessgroups/g', group('north')), 'True')
+  t.equal(await status('shop', 'serviceintentions/api'), 'True')
+  t.same(callers(), ['*@west all', 'web@north denied', 'web@west denied'], "the revocation outlasts the controller's next pass")
+})
+
+t.test('unshare closes one caller of one member, although a resource names the group', async t => {
+  const { apply, status, cli, callers } = await groupScene(t)
+  await apply('isthmus', 'exportedservices/default', exported('api'))
+  await apply('shop', 'serviceintentions/api', intentions(webOfGroup))
+  t.match(await cli('unshare api --with web@west'), /^0 /)
+  t.equal(await status('shop', 'serviceintentions/api'), 'True')
+  t.same(callers(), ['web@north all', 'web@west denied'], 'the controller does not undo the revocation')
+})
+
+t.test('a member that a command adds is checked too', async t => {
+  const { apply, cli, callers } = await startSharingScene(t)
+  const write = (...peers: string[]) => cli('config write -', { Kind: 'sameness-group', Name: 'g', ...group(...peers) })
+  await write('west')
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['shop'] })
+  t.equal(await apply('shop', 'serviceintentions/api', intentions(webOfGroup)), 'True')
+  t.match(await write('west', 'north'), /^0 /)
+  await eventually(() => callers().length === 0)
 })
 
 t.test("an export that was written for a member's share does not permit the group's callers", async t => {
@@ -121,10 +167,10 @@ t.test('offboard removes a peer once no SamenessGroup lists it', async t => {
   const { parts, apply, settled, cli, callers, exports } = await groupScene(t)
   await apply('isthmus', 'exportedservices/default', exported('api'))
   await apply('shop', 'serviceintentions/api', intentions(webOfGroup))
-  t.match(await cli('peering offboard west'), /^1 .*kubectl edit samenessgroups g -n isthmus/)
+  t.match(await cli('peering offboard --name west'), /^1 .*kubectl edit samenessgroups g -n isthmus/)
   t.equal(parts.tables.peering('west').value?.state, 'PENDING', 'the refused command has removed nothing')
   await apply('isthmus', 'samenessgroups/g', group('north'))
-  t.match(await cli('peering offboard west'), /^0 /)
+  t.match(await cli('peering offboard --name west'), /^0 /)
   await settled()
   t.same([exports(), callers()], [['api to north'], ['web@north all']], 'only the other member has the share')
 })

@@ -19,7 +19,7 @@ import { keyOf, type CustomResource } from '../api/objects.ts'
 import { type ResourceKind, entryKinds, sharingKinds } from '../resources/kinds.ts'
 import { mergePart, type Part, type Writer } from '../resources/merge.ts'
 import { isOperators, resourcesOf } from '../resources/status.ts'
-import { PeerRules } from './peer-rules.ts'
+import { PeerRules, restricts } from './peer-rules.ts'
 import type { ResourceScope } from './enforcement.ts'
 import { expiryOf, hasExpired } from '../../mesh/sharing/share-state.ts'
 import { writeEntries } from './access-events.ts'
@@ -110,9 +110,12 @@ export class EntryParts {
     const rules = new PeerRules(this.#scope, writer, view)
     const merge = (part: Part) => {
       const refusals = part.items.map(item => rules.refusal(part, item))
-      const accepted = { ...part, items: part.items.filter((_, at) => refusals[at] === undefined) }
       const stored = view.entry(part.kind, part.name)
-      const merged = mergePart(stored, accepted, writer, { carrier: this.#carrier(part), isByExport: item => rules.isByExport(part, item) })
+      const items = part.items.flatMap((item, at) => (refusals[at] === undefined ? item : (denialFor(item, stored, id) ?? [])))
+      const merged = mergePart(stored, { ...part, items }, writer, {
+        carrier: this.#carrier(part),
+        isByExport: item => rules.isByExport(part, item),
+      })
       const changes = merged.entry === stored ? [] : [{ kind: part.kind, name: part.name, entry: merged.entry }]
       return { changes, notes: merged.notes, problems: [...refusals.flatMap(each => each ?? []), ...merged.conflicts] }
     }
@@ -139,6 +142,16 @@ export class EntryParts {
     const [settings] = itemsOf(configEntries.validated(ServiceDefaults.parse({ kind, name, protocol })))
     return settings?.type === 'settings' ? settings.fields : undefined
   }
+}
+
+/**
+ * Returns the denial that replaces a refused source of a sameness group, if the resource has stored that source and it restricts its caller.
+ * One new member is enough for the refusal, and without the source, a wildcard or the default policy could admit the others' callers fully.
+ */
+function denialFor(item: Item, stored: ItemEntry | undefined, id: string): Item | undefined {
+  if (item.type !== 'source' || !item.source.samenessGroup || !resourcesOfItem(stored, item).includes(id)) return undefined
+  const { name, samenessGroup, precedence, type } = item.source
+  return restricts(item.source) ? { type: 'source', source: { name, samenessGroup, precedence, type, action: 'deny' } } : undefined
 }
 
 /** Returns the operation names that the audit log records for a write and for a removal. */

@@ -53,6 +53,11 @@ export function refuseSuspendedMembers({ parts: { tables } }: Scope, group: Same
   if (suspension) throw new MeshError('permission-denied', `cannot add the member ${suspension.peer}: ${suspensionRefusal(suspension)}`)
 }
 
+/** True unless the source allows every call, without limits or an expiry. */
+export function restricts({ action, limits, expiresAt }: IntentionSource): boolean {
+  return action !== 'allow' || Boolean(limits || expiresAt)
+}
+
 function suspensionRefusal(suspension: Suspension): string {
   return `${suspensionText(suspension)}; ${plainText(resumeAdvice(suspension))}`
 }
@@ -91,7 +96,7 @@ export class PeerRules {
     if (item.type !== 'source') return undefined
     for (const grant of this.#grantsOf(name, item)) {
       const refusal = this.#grantRefusal(name, item, grant)
-      if (refusal !== undefined) return item.source.samenessGroup ? `${itemText(item)} has no effect for any member: ${refusal}` : refusal
+      if (refusal !== undefined) return item.source.samenessGroup ? `${itemText(item)} allows no member: ${refusal}` : refusal
     }
     return undefined
   }
@@ -176,7 +181,6 @@ export class PeerRules {
       source.name === grant.name
         ? Boolean(source.samenessGroup) && itemKey({ type: 'source', source }) !== itemKey(item)
         : source.name === '*' || isSameName(source.name, grant.name)
-    const restricts = (each: IntentionSource) => each.action !== 'allow' || each.limits || each.expiresAt
     const source = this.#operatorsSources(service).find(each => restricts(each) && isOverridden(each) && this.#names(each, grant))
     if (!source) return undefined
     const bypassing = item.source.samenessGroup ? itemText({ type: 'source', source: grant }) : itemText(item)

@@ -53,13 +53,6 @@ function deletedGroupNote({ cluster, parts }: Scope, name: string): string | und
 }
 
 function unknownNameNotes(scope: Scope, resource: CustomResource, entry: ConfigEntry): string[] {
-  if (entry.kind === 'sameness-group')
-    return nameNotes(
-      scope,
-      resource,
-      [],
-      entry.members.flatMap(each => each.peer || []),
-    )
   if (entry.kind === 'service-intentions') {
     const local = entry.sources.flatMap(({ name, peer, partition, samenessGroup }) => (peer || partition || samenessGroup ? [] : name))
     return nameNotes(

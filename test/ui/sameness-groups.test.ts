@@ -24,7 +24,7 @@ t.test('a group is written, exported to and allowed', { skip }, async t => {
   await field(dialog, 'Entry as JSON').fill(JSON.stringify({ Kind: 'sameness-group', Name: 'regions', Members: [{ Peer: 'west' }] }))
   await previewAndSave()
 
-  await page.goto(uiUrl(port, 'service?name=api&tab=intentions'))
+  await page.goto(uiUrl(port, 'service?name=api&tab=Exports'))
   await press(page, 'New export')
   await field(dialog, 'Sameness group').selectOption('regions')
   await previewAndSave()
@@ -44,7 +44,7 @@ t.test('a group is written, exported to and allowed', { skip }, async t => {
   await page.goto(uiUrl(port, 'shares'))
   await seen(page, 'web@west in group regions')
   faults.push(...(await inspect(page, 'groups-4-shares')))
-  await press(page, 'Edit web@west to api')
+  await press(page, 'Edit web@west in group regions to api')
   await field(dialog, 'Deny').check()
   await previewAndSave()
   const { Sources } = await api<{ Sources: Record<string, string>[] }>(agent, 'GET /v1/config/service-intentions/api')

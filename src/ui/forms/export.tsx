@@ -1,4 +1,4 @@
-/** Adds the export of a service to another partition or a sameness group to the exported-services entry, or removes it. share.tsx handles exports to peers. */
+/** Adds or removes the export of a service to another partition or a sameness group. share.tsx handles exports to peers. */
 import { useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import { exportsOf, type Consumer, type Exports, type Party } from '../entries.ts'

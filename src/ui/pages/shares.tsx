@@ -80,7 +80,7 @@ function CallerName({ Service, Caller, Peer, Group }: ShareRow) {
     <button
       type="button"
       class="link"
-      aria-label={`Edit ${Caller === '*' ? 'any service' : Caller}@${Peer} to ${Service}`}
+      aria-label={`Edit ${Caller === '*' ? 'any service' : Caller}@${Peer}${Group ? ` in group ${Group}` : ''} to ${Service}`}
       onClick={() => editIntention(Group ? { service: Caller, peer: '', group: Group } : { service: Caller, peer: Peer }, Service)}
     >
       {name}

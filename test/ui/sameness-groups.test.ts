@@ -10,7 +10,8 @@ t.test('a group is written, exported to and allowed', { skip }, async t => {
   const settings = { ...uiSettings, ports: { http: 0, dns: -1, grpc: -1, grpc_tls: 0 } }
   const [browser, agent] = await Promise.all([startBrowser(), startAgent({ dev: true, env: {}, settings }, { logger: silentLogger() })])
   t.teardown(() => Promise.all([browser.close(), agent.close()]))
-  await api(agent, 'POST /v1/peering/token', { PeerName: 'west' })
+  const Members = [{ Peer: 'west' }, { Peer: 'north' }]
+  for (const { Peer } of Members) await api(agent, 'POST /v1/peering/token', { PeerName: Peer })
   await api(agent, 'PUT /v1/agent/service/register', { Name: 'api' })
   await api(agent, 'PUT /v1/config', { Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Action: 'allow' }] })
   const port = Number(new URL(agent.httpUrl).port)
@@ -21,8 +22,12 @@ t.test('a group is written, exported to and allowed', { skip }, async t => {
 
   await press(page, 'New entry')
   await field(dialog, 'Template').selectOption('sameness-group')
-  await field(dialog, 'Entry as JSON').fill(JSON.stringify({ Kind: 'sameness-group', Name: 'regions', Members: [{ Peer: 'west' }] }))
+  await field(dialog, 'Entry as JSON').fill(JSON.stringify({ Kind: 'sameness-group', Name: 'regions', DefaultForFailover: true, Members }))
   await previewAndSave()
+
+  await page.goto(uiUrl(port, 'service?name=api&tab=Routing'))
+  await seen(page, /^Choice 3 for api/)
+  faults.push(...(await inspect(page, 'groups-0-routing')))
 
   await page.goto(uiUrl(port, 'service?name=api&tab=Exports'))
   await press(page, 'New export')
@@ -44,11 +49,17 @@ t.test('a group is written, exported to and allowed', { skip }, async t => {
   await page.goto(uiUrl(port, 'shares'))
   await seen(page, 'web@west in group regions')
   faults.push(...(await inspect(page, 'groups-4-shares')))
+  await press(page, 'Unshare api from web@north')
+  await save(page)
   await press(page, 'Edit web@west in group regions to api')
   await field(dialog, 'Deny').check()
   await previewAndSave()
   const { Sources } = await api<{ Sources: Record<string, string>[] }>(agent, 'GET /v1/config/service-intentions/api')
-  const written = Sources.map(({ Name, SamenessGroup = 'local', Action }) => `${Name} ${SamenessGroup} ${Action}`)
-  t.same(written.sort(), ['web local allow', 'web regions deny'], "the share leads to the group's source, and the local one is unchanged")
+  const written = Sources.map(({ Name, Peer, SamenessGroup, Action }) => `${Name} ${Peer ?? SamenessGroup ?? 'local'} ${Action}`)
+  t.same(
+    written.sort(),
+    ['web local allow', 'web north deny', 'web regions deny'],
+    "Unshare revokes one member, the caller leads to the group's source, and the local source is unchanged",
+  )
   t.same(faults, [])
 })

@@ -13,6 +13,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { Registry } from '../../../src/lib/metrics.ts'
 import { unknownFreshness, type Freshness } from '../../../src/mesh/peering/freshness.ts'
 import type { CheckServiceNode, NodeService } from '../../../src/mesh/catalog/service.ts'
+import type { GroupLookup } from '../../../src/wire/dns/remote-names.ts'
 
 export interface DnsScene {
   dns: DnsServer
@@ -40,7 +41,7 @@ export async function startScene(
   const catalog = new Catalog({ store, tables, datacenter })
   const metrics = new Registry()
   const config: AgentConfig = loadConfig({ dev: true, flags: { datacenter, node_name: 'n', ...flags } })
-  const query = (nameOrId: string) => executed?.(tables, nameOrId)
+  const query = (asked: string | GroupLookup) => (typeof asked === 'string' ? executed?.(tables, asked) : undefined)
   const options = {
     tables,
     resolver: openResolver,

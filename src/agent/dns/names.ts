@@ -1,6 +1,7 @@
 /** The interface through which the DNS server resolves names: from the catalog on a server, and from a server's answers on a client agent. */
 import { unknownFreshness, type Freshness } from '../../mesh/peering/freshness.ts'
-import type { GroupLookup, InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { GroupLookup } from '../../mesh/catalog/prepared-query.ts'
+import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../wire/dns/remote-names.ts'
 
 /**
  * A lookup result. `topics` names the catalog data that the value depends on. If it is undefined, topics cannot express the dependencies,

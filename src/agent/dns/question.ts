@@ -5,7 +5,7 @@
 import { isIP } from 'node:net'
 import { defaultPartition, partitionNameProblem } from '../../mesh/names/partition-name.ts'
 import { rrTypes } from '../../wire/dns/records.ts'
-import type { GroupLookup } from '../../wire/dns/remote-names.ts'
+import type { GroupLookup } from '../../mesh/catalog/prepared-query.ts'
 import { addressText } from '../../lib/net/address-bytes.ts'
 import { textOf } from '../../mesh/match/text.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'

@@ -4,7 +4,8 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import type { Freshness } from '../../mesh/peering/freshness.ts'
-import type { GroupLookup, NamedQuery } from '../../wire/dns/remote-names.ts'
+import type { GroupLookup } from '../../mesh/catalog/prepared-query.ts'
+import type { NamedQuery } from '../../wire/dns/remote-names.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { Names } from './names.ts'
 

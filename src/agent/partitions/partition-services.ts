@@ -1,5 +1,5 @@
 /** Creates the services that every admin partition has, the default one included: proxy snapshots, DNS names, leader duties and traffic reports. */
-import type { GroupLookup } from '../../wire/dns/remote-names.ts'
+import type { GroupLookup } from '../../mesh/catalog/prepared-query.ts'
 import type { Clock } from '../../lib/clock.ts'
 import type { Closing } from '../../lib/closing.ts'
 import { messageOf } from '../../lib/errors.ts'

@@ -49,3 +49,12 @@ export const PreparedQuery = z.object({
   modifyIndex: z.number().default(0),
 })
 export type PreparedQuery = z.infer<typeof PreparedQuery>
+
+/** The lookup of a service in a sameness group. A server executes it like a prepared query that names the group. */
+export interface GroupLookup {
+  group: string
+  service: string
+  /** Empty for any tag. */
+  tag: string
+  onlyPassing?: boolean
+}

@@ -5,6 +5,7 @@
  */
 import * as z from 'zod'
 import { Freshness } from '../../mesh/peering/freshness.ts'
+import type { GroupLookup } from '../../mesh/catalog/prepared-query.ts'
 import { ServiceAddress } from '../../mesh/catalog/service.ts'
 
 /**
@@ -52,15 +53,6 @@ export function parseNameKey(key: string): NameSubject | undefined {
   } catch {
     return undefined // a malformed escape sequence
   }
-}
-
-/** The lookup of a service in a sameness group. A server executes it like a prepared query that names the group. */
-export interface GroupLookup {
-  group: string
-  service: string
-  /** Empty for any tag. */
-  tag: string
-  onlyPassing?: boolean
 }
 
 /** Formats the NAME in a key of the kind `group`. The tag comes last, because it may contain dots. */

@@ -13,7 +13,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { Registry } from '../../../src/lib/metrics.ts'
 import { unknownFreshness, type Freshness } from '../../../src/mesh/peering/freshness.ts'
 import type { CheckServiceNode, NodeService } from '../../../src/mesh/catalog/service.ts'
-import type { GroupLookup } from '../../../src/wire/dns/remote-names.ts'
+import type { GroupLookup } from '../../../src/mesh/catalog/prepared-query.ts'
 
 export interface DnsScene {
   dns: DnsServer

@@ -8,11 +8,11 @@ import { Gauge, type Registry } from '../../../lib/metrics.ts'
 import { shuffled } from '../../../lib/shuffled.ts'
 import { unknownFreshness, type Freshness } from '../../../mesh/peering/freshness.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
+import type { GroupLookup } from '../../../mesh/catalog/prepared-query.ts'
 import {
   groupLookupName,
   nameKeyOf,
   volatileKinds,
-  type GroupLookup,
   type InstanceKind,
   type NameAnswer,
   type NamedInstance,

@@ -2,6 +2,7 @@
 import t from 'tap'
 import { silentLogger, startAgent } from '../../src/index.ts'
 import { api } from '../agent/client/partition-scene.ts'
+import { eventually } from '../support/until.ts'
 import { dialogOf, field, inspect, newProfile, press, save, seen, skip, startBrowser, uiSettings, uiUrl } from './browser.ts'
 
 t.setTimeout(300_000)
@@ -61,5 +62,12 @@ t.test('a group is written, exported to and allowed', { skip }, async t => {
     ['web local allow', 'web north deny', 'web regions deny'],
     "Unshare revokes one member, the caller leads to the group's source, and the local source is unchanged",
   )
+
+  const ExpiresAt = new Date().toISOString()
+  const expiring = { Name: 'job', SamenessGroup: 'regions', Action: 'allow', ExpiresAt }
+  await api(agent, 'PUT /v1/config', { Kind: 'service-intentions', Name: 'api', Sources: [expiring] })
+  await eventually(async () => JSON.stringify(await api(agent, 'GET /v1/config/service-intentions/api')).includes('"deny"'))
+  await page.goto(uiUrl(port, 'intentions'))
+  await seen(page, 'Expired')
   t.same(faults, [])
 })

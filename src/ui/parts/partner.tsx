@@ -14,7 +14,11 @@ export function usePartner(name: string): PartnerStatus | undefined {
 
 /** Returns the time at which the share of an intention source expired, or undefined if it has not. */
 export function useExpiredAt(service: string, source: Source | undefined): string | undefined {
-  const share = usePartner(source?.Peer ?? '')?.Shares.find(row => isSame(row.Service, service) && row.Caller === source?.Name)
+  const partners = useView('partners').value ?? []
+  const shares = source?.SamenessGroup
+    ? partners.flatMap(each => each.Shares.filter(row => isSame(row.Group, source.SamenessGroup)))
+    : partners.find(each => each.Name === source?.Peer)?.Shares
+  const share = shares?.find(row => isSame(row.Service, service) && row.Caller === source?.Name)
   if (Date.parse(source?.ExpiresAt ?? '') < Date.now()) return source?.ExpiresAt
   return share?.State === 'expired' ? share.ExpiresAt : undefined
 }

@@ -153,13 +153,14 @@ t.test('a suspension cuts off one member, and no resource shares with it again',
   t.equal(await status('isthmus', 'exportedservices/default'), 'True', 'the export to the group stays')
 
   const suspended = /^False .*no Kubernetes resource shares a service with west/
-  t.match(await apply('isthmus', 'serviceintentions/db', { destination: { name: 'db' }, sources: [webOfGroup] }), suspended)
+  t.match(await apply('isthmus', 'serviceintentions/db', { destination: { name: 'db' }, sources: [webOfGroup] }), 'True')
+  t.same(allowed('db'), ['web@north all'], 'the intention for another service skips the suspended member too')
   t.match(await apply('isthmus', 'exportedservices/default', exported('api', 'db')), suspended)
-  t.same([allowed('db'), exports()], [[], ['api to north', 'api to west']], 'no other service is shared with the group')
+  t.same(exports(), ['api to north', 'api to west'], 'no other service is exported to the group')
   t.match(await apply('isthmus', 'samenessgroups/other', group('west')), suspended, 'the peer joins no other group')
 
   await cli('share --resume west')
-  t.equal(await status('isthmus', 'serviceintentions/db'), 'True', 'the waiting resources apply after the suspension')
+  t.equal(await status('isthmus', 'exportedservices/default'), 'True', 'the waiting resources apply after the suspension')
   t.same(allowed(), ['job@north all', 'web@north all'], 'the revocation outlasts the suspension')
 })
 

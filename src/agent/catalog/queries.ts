@@ -20,7 +20,7 @@ import { partitionProblem } from '../../mesh/config/entry-partition.ts'
 import { otherPartition } from '../../mesh/names/partition-name.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'
 import { asExported } from './partition-exports.ts'
-import { type GroupMember, membersOfGroup } from '../../mesh/config/sameness-group.ts'
+import { type GroupMember, membersOfGroup, silentLast } from '../../mesh/config/sameness-group.ts'
 import { groupsFormat } from './open-store.ts'
 import type { Reading } from './tables/topics.ts'
 import { readTogether } from './tables/read-set.ts'
@@ -46,6 +46,8 @@ export interface ExecutionOptions {
   visible?: (nodes: CheckServiceNode[]) => CheckServiceNode[]
   /** Name of a node whose instances are sorted first. */
   near?: string
+  /** Identifies the peers that a sameness group tries last. */
+  isSilent?: ((peer: string) => boolean) | undefined
 }
 
 interface Names {
@@ -116,6 +118,7 @@ export class Queries {
   answer(
     asked: string | GroupLookup,
     visibleTo?: (secretId: string) => ExecutionOptions['visible'],
+    isSilent?: ExecutionOptions['isSilent'],
   ):
     | {
         service: string
@@ -129,7 +132,7 @@ export class Queries {
     | undefined {
     const query = typeof asked === 'string' ? this.resolve(asked) : this.#queryFor(asked)
     if (!query) return undefined
-    const { nodes, datacenter, peerName, partition } = this.execute(query, { visible: visibleTo?.(query.token) })
+    const { nodes, datacenter, peerName, partition } = this.execute(query, { visible: visibleTo?.(query.token), isSilent })
     return {
       service: query.service.service,
       nodes,
@@ -154,8 +157,9 @@ export class Queries {
       peerName,
       failovers,
     })
-    const { visible = all => all } = options
-    const places = placesOf(query, this.#tables, this.#datacenter).value
+    const { visible = all => all, isSilent } = options
+    const listed = placesOf(query, this.#tables, this.#datacenter).value
+    const places = service.samenessGroup !== '' && isSilent ? silentLast(listed, isSilent) : listed
     for (const [failovers, { peer = '', partition }] of places.entries()) {
       const found = partition ? this.#findExported(query, partition, connect, visible) : visible(this.#find(query, peer, connect))
       if (found.length > 0) return { ...placed(found, peer, failovers), ...(partition && { partition }) }

@@ -71,7 +71,12 @@ export function* endedItems(applied: Applied, open: OpenItems): Generator<Found>
     const address = Object.hasOwn(applied.addresses, app) ? applied.addresses[app] : undefined
     const hasMoved = address && !open.apps.some(each => each.name === app && each.url === address.url)
     const restore = isthmus`share ${pair} --replace ${shellWords(flags)} ${hasMoved ? shellWords(address.flags) : []}`
-    yield { ...ended(`${app} for ${caller}`, file, peer, restore, share?.isDenied), service: app }
+    const group = open.groups?.[key]
+    const byGroup = group && {
+      text: `${file ?? applied.file} lists ${app} for ${caller}, which has ended. The sameness group ${group} allows that caller on its own terms.`,
+      advice: advised`Removing it from the file revokes that access too. To apply the file's terms, run: ${restore}`,
+    }
+    yield { ...ended(`${app} for ${caller}`, file, peer, restore, share?.isDenied), ...byGroup, service: app }
   }
   for (const target of importTargets(applied).filter(each => hasImportEnded(applied, open, each))) {
     const { file, flags = applied.ports[target] } = applied.imports[target] ?? {}

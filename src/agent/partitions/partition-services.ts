@@ -70,7 +70,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     tables,
     resolver: acl.resolver,
     freshness: (peer: string, service: string) => peerings.freshness(peer, service),
-    query: (asked: string | GroupLookup, visibleTo: VisibleTo) => queries.answer(asked, visibleTo),
+    query: (asked: string | GroupLookup, visibleTo: VisibleTo) => queries.answer(asked, visibleTo, peer => peerings.isSilent(peer)),
   }
   const review = new RestrictionReview({ records: openRestrictions, clock, logger })
   const catalogDuties: Duty[] = [

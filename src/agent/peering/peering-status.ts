@@ -1,7 +1,7 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../lib/clock.ts'
 import { isKubernetesBuild } from '../../lib/version.ts'
-import { unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/peering/freshness.ts'
+import { freshnessLimits, unknownFreshness, type Freshness, type FreshnessFacts } from '../../mesh/peering/freshness.ts'
 import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus, isAway } from '../../mesh/peering/peering.ts'
 import { sidecarSuffix } from '../../mesh/names/service-name.ts'
@@ -96,6 +96,17 @@ export class PeeringStatus {
     if (!peering || hasEnded(peering)) return unknownFreshness
     const found = setFreshness(this.#options.live(peering.id)?.status, id, this.#nowMs)
     return found.ageMs === null ? this.#told(peering) : found
+  }
+
+  /** True if the peer's stream is down, so that its imported health may be outdated. Other servers learn that from the leader. */
+  isSilent(peer: string): boolean {
+    const peering = this.#options.tables.peering(peer).value
+    if (!peering) return false
+    const live = this.#options.live(peering.id)
+    if (live) return live.stateOf(peering) !== 'ACTIVE'
+    const told = this.#options.told(peering.id)
+    const heardMs = told?.stream ? Math.max(told.stream.openedMs, told.stream.lastHeartbeatMs) : -Infinity
+    return told !== undefined && this.#nowMs - heardMs > freshnessLimits.silentMs
   }
 
   #told({ id }: Peering): Freshness {

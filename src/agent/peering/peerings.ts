@@ -607,6 +607,10 @@ export class Peerings {
   freshness(peer: string, id: string): Freshness {
     return this.#view.freshness(peer, id)
   }
+
+  isSilent(peer: string): boolean {
+    return this.#view.isSilent(peer)
+  }
 }
 
 function newPeering(name: string, meta: Record<string, string> | undefined): Peering {

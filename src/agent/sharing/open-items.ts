@@ -25,7 +25,9 @@ export function openItems(tables: Tables, datacenter: string): OpenItems {
   const importsOf = (list: 'services' | 'allPeers') =>
     Object.fromEntries(entries.flatMap(entry => (entry[list] ?? []).map(item => [nameKey(`${item.name}@${entry.name}`), item])))
   // A file's share does not depend on a sameness group, so one that only a group opens is not there yet.
-  const shares = shareRows(view, tables).filter(row => !row.Group || row.State !== 'active')
+  const isByGroup = (row: ShareRow) => row.Group !== undefined && row.State === 'active'
+  const keyOf = (row: ShareRow) => shareKey(row.Service, `${row.Caller}@${row.Peer}`)
+  const rows = shareRows(view, tables)
   return {
     peers: tables
       .peerings()
@@ -33,7 +35,8 @@ export function openItems(tables: Tables, datacenter: string): OpenItems {
         state === 'DELETING' ? [] : { name, isKubernetes: isKubernetesBuild(peerVersion) },
       ),
     apps: appRows(view, managementAuthorizer).map(({ Name, Node, URL }) => ({ name: Name, node: Node, url: URL })),
-    shares: Object.fromEntries(shares.map(row => [shareKey(row.Service, `${row.Caller}@${row.Peer}`), openShare(row)])),
+    shares: Object.fromEntries(rows.filter(row => !isByGroup(row)).map(row => [keyOf(row), openShare(row)])),
+    groups: Object.fromEntries(rows.filter(isByGroup).map(row => [keyOf(row), row.Group!])),
     imports: importsOf('services'),
     allPeers: importsOf('allPeers'),
     ports: openPorts(tables),

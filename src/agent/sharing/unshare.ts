@@ -15,7 +15,7 @@ import { compareText } from '../../lib/collections/order.ts'
 import { callerText, revocationAdvice, serviceText } from '../../mesh/access/access-text.ts'
 import type { OpenAccess } from '../../mesh/access/open-access.ts'
 import { unenforcedNotes } from '../../mesh/access/route-notes.ts'
-import { unshare, withoutPeer } from '../../mesh/access/unshare.ts'
+import { unshare, withoutPeer, withRevocationsForAll } from '../../mesh/access/unshare.ts'
 import { sourcesFrom } from '../../mesh/authorization/effective-access.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
 import { membersOf } from '../../mesh/sharing/share-members.ts'
@@ -63,7 +63,7 @@ export async function unshareServices(
   const compute = (entries: ShareEntries, part: Revocation) =>
     removesPeer
       ? withoutPeer(entries, tables.configEntries('service-intentions').value, callers[0]!.peer)
-      : unshare(entries, callersByService(part, tables))
+      : withRevocationsForAll(entries, unshare(entries, callersByService(part, tables)), groupMembersOf(part, tables))
   const store = (part: Revocation) => configEntries.revokeShares(entries => permit(compute(entries, part)), part.isDryRun, suspends)
   const matches = async (part: Partial<Revocation>) => diffOf(await store({ ...request, ...part, isDryRun: true })).length > 0
   const named = [
@@ -78,6 +78,13 @@ export async function unshareServices(
   const revoked = [...diffOf(changes), ...inFiles.differences]
   const unmatched = named.filter(each => revoked.length === 0 || idle.has(each)).map(each => each.name)
   return { changes, differences: [...revoked, ...newlySuspended], suspensions, unmatched, notes: inFiles.notes }
+}
+
+/** Returns the callers that lose all services, and whose peer is a member of a sameness group. */
+function groupMembersOf({ services, callers }: Revocation, tables: Tables): PeerCaller[] {
+  if (services.length > 0) return []
+  const groups = tables.configEntries('sameness-group').value
+  return callers.filter(({ peer }) => groups.some(({ members }) => members.some(each => each.peer === peer)))
 }
 
 function covers({ services, callers }: Revocation, { kind, service, peer, caller }: ListedCall): boolean {

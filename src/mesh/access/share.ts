@@ -11,11 +11,11 @@ import { ExportedServices, ServiceDefaults } from '../config/config-entry.ts'
 import { IntentionSource, ServiceIntentions, type Permission } from '../config/intention-entry.ts'
 import { withForwardCerts } from '../config/forwarded-certs.ts'
 import { hostHeaderMeta, derivedHostMeta, neverDerived } from '../match/host-rewrite.ts'
-import { isSameName } from '../names/service-name.ts'
+import { isSameName, nameKey } from '../names/service-name.ts'
 import { neverExported } from '../routing/exported.ts'
 import { isOfCommand, withCommandsNeed } from '../sharing/claims.ts'
 import { defaultsOf, membersOf, withMembers } from '../sharing/share-members.ts'
-import { type StoredSource, hasExpired } from '../sharing/share-state.ts'
+import { type StoredSource, hasExpired, isRevocation } from '../sharing/share-state.ts'
 import {
   type PeerCaller,
   type ShareEntries,
@@ -30,8 +30,10 @@ import {
   renewalAdvice,
   requestTermsOf,
   revocationOf,
+  type GroupedEntries,
+  withIntentions,
 } from '../sharing/shares.ts'
-import { groupOf } from '../sharing/group-expansion.ts'
+import { asWritten, groupOf } from '../sharing/group-expansion.ts'
 
 export function share(entries: ShareEntries, services: readonly string[], callers: readonly PeerCaller[], terms: ShareTerms): ShareEntry[] {
   let exports = entries.exports ?? ExportedServices.parse({ kind: 'exported-services', name: entries.partition })
@@ -42,7 +44,7 @@ export function share(entries: ShareEntries, services: readonly string[], caller
     let { sources } = entry
     for (const caller of callers) {
       const at = positionOf(caller, { ...entry, sources }, terms)
-      const before: StoredSource | undefined = sources[at]
+      const before: StoredSource | undefined = revokedGroupSource(entries, service, caller) ?? sources[at]
       const inherited = inheritedSource(entries, service, caller, terms)
       const kept = inherited
         ? {
@@ -66,6 +68,18 @@ export function share(entries: ShareEntries, services: readonly string[], caller
   })
   const others = services.flatMap(each => [...withMembers(entries, each, terms.members ?? []), ...withSettings(entries, each, terms)])
   return [exports, ...intentions, ...others]
+}
+
+/** Returns the source that a sameness group would give the caller, if a revocation overrides it. A new share then starts from its terms. */
+function revokedGroupSource(entries: ShareEntries, service: string, caller: PeerCaller): StoredSource | undefined {
+  const sourceIn = ({ intentions }: GroupedEntries) => sourcesFrom(intentions(service), caller).find(each => isCaller(each, caller))
+  const present = sourceIn(entries)
+  if (!present || !isRevocation(present)) return undefined
+  const withoutRevocations = [service, '*'].flatMap(name => {
+    const entry = asWritten(entries.intentions(name))
+    return entry ? [[nameKey(name), { ...entry, sources: entry.sources.filter(each => !isRevocation(each)) }] as const] : []
+  })
+  return sourceIn(withIntentions(entries, new Map(withoutRevocations)))
 }
 
 /** Returns the position of the caller's source, or -1. Identities are case-sensitive, so only `replace` may change the spelling of a source. */

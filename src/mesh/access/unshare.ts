@@ -1,11 +1,11 @@
 /** Computes the changes of config entries that end shares, by revocation or by expiry. No such change allows a call that was refused before. */
-import type { Caller } from '../authorization/effective-access.ts'
+import { type Caller, sourcesFrom } from '../authorization/effective-access.ts'
 import type { ExportedServices } from '../config/config-entry.ts'
 import { expiryMsOf, ServiceIntentions } from '../config/intention-entry.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import { isOfCommand, resourcesOfItem, withCommandsNeed } from '../sharing/claims.ts'
 import { membersOf } from '../sharing/share-members.ts'
-import { hasExpired, wasDenied, type StoredSource } from '../sharing/share-state.ts'
+import { hasExpired, isRevocation, wasDenied, type StoredSource } from '../sharing/share-state.ts'
 import {
   deniedIfExpired,
   exportItem,
@@ -20,7 +20,7 @@ import {
 } from '../sharing/shares.ts'
 import { isInAuditMode } from '../authorization/intention-sources.ts'
 import { PartnerAccess, passesAnywhere } from './partner-access.ts'
-import { asWritten } from '../sharing/group-expansion.ts'
+import { asWritten, groupOf } from '../sharing/group-expansion.ts'
 
 /**
  * Revokes the access of callers, by service. A caller with an empty name stands for the whole peer. A caller that a wildcard, a route or a
@@ -49,6 +49,18 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
   return [...(exports ? [exports] : []), ...changed.values()]
 }
 
+/** Adds revocations for all services to the result of `unshare`, so that the callers gain nothing that their sameness groups get later. */
+export function withRevocationsForAll(entries: ShareEntries, changed: readonly ShareEntry[], callers: readonly PeerCaller[]): ShareEntry[] {
+  if (callers.length === 0) return [...changed]
+  const isForAll = (each: ShareEntry): each is ServiceIntentions => each.kind === 'service-intentions' && each.name === '*'
+  const entry =
+    asWritten(changed.find(isForAll) ?? entries.intentions('*')) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: '*' })
+  const named = callers.map(({ name, peer }) => ({ name: name || '*', peer }))
+  const missing = named.filter(caller => !entry.sources.some(each => isCaller(each, caller) && isRevocation(each)))
+  const others = entry.sources.filter(each => !missing.some(caller => isCaller(each, caller)))
+  return [...changed.filter(each => !isForAll(each)), { ...entry, sources: [...missing.map(revocationOf), ...others] }]
+}
+
 /** Removes the callers' shares, and turns their denials into revocations if audit mode would let them through. */
 function withoutShares(entries: ShareEntries, service: string, callers: readonly PeerCaller[]): ServiceIntentions {
   const entry = asWritten(entries.intentions(service)) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: service })
@@ -67,7 +79,11 @@ function deniedNames({ name, peer }: PeerCaller, service: string, before: Partne
     .ofOrigin({ peer }, service)
     .filter(passesAnywhere)
     .map(each => each.caller)
-  if (name === '') return passing.length > 0 ? ['*'] : []
+  if (name === '') {
+    // The API shows a revocation as a plain denial, so a copy of the entry needs these names to keep beating the groups.
+    const ofGroups = sourcesFrom(after.entries.intentions(service), { peer }).filter(each => groupOf(each) && grantsAccess(each))
+    return passing.length > 0 ? ['*', ...ofGroups.map(each => each.name)] : []
+  }
   if (passesAnywhere(after.of({ name, peer }, service)) || passing.some(each => isSameName(each.name, name))) return [name]
   if (name !== '*') return []
   // The removed wildcard may have held back callers with a share of all services, or of a route's target.

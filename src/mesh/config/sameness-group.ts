@@ -46,6 +46,12 @@ export function membersOnlyIn(group: SamenessGroup | undefined, other: SamenessG
   return membersOfGroup(group, own).filter(each => !known.has(memberKey(each)))
 }
 
+/** Orders the members for a lookup. The health of a silent peer is only the last known one, so such peers come last. */
+export function silentLast<M extends GroupMember>(members: readonly M[], isSilent: (peer: string) => boolean): M[] {
+  const silent = new Set(members.filter(({ peer }) => peer && isSilent(peer)))
+  return [...members.filter(each => !silent.has(each)), ...silent]
+}
+
 export function memberKey({ peer, partition }: GroupMember): string {
   return peer || (partition ? `partition:${partition}` : '')
 }

@@ -30,6 +30,8 @@ export interface OpenItems {
   apps: { name: string; node: string; url: string }[]
   /** By `shareKey`. */
   shares: Record<string, OpenShare>
+  /** By `shareKey`: the sameness group that allows a caller which has no share of its own. */
+  groups?: Record<string, string>
   /** By `SERVICE@PEER`: the items of the imported-services entries. */
   imports: Record<string, ImportedService>
   /** By `SERVICE@*`: the imports from all peers. */

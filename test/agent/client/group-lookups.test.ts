@@ -84,6 +84,19 @@ await t.test('every lookup returns the first member with healthy instances', asy
   t.equal(await health(server, 'sg=g&passing'), '', 'unless only passing ones are requested')
 })
 
+await t.test('a peer without a stream is tried last', async t => {
+  const { server, west } = await groupScene(t)
+  await api(server, 'PUT /v1/config', { Kind: 'sameness-group', Name: 'g', Members: [{ Peer: 'west' }, { Partition: 'default' }] })
+  await api(server, 'POST /v1/query', { Name: 'q', Service: { Service: 'web', SamenessGroup: 'g' } })
+  await eventually(async () => (await lookUp(server, 'web.service.g.sg')) === ofPeer)
+  await west.close()
+  await eventually(async () => (await lookUp(server, 'web.service.g.sg')) === local)
+  t.equal(await health(server, 'sg=g'), local, 'the health API agrees')
+  t.equal(addressesOf((await api<{ Nodes: Instance[] }>(server, 'GET /v1/query/q/execute')).Nodes), local, 'and so does a query')
+  await register(server, local, 'critical')
+  t.equal(await lookUp(server, 'web.service.g.sg'), ofPeer, 'its last known instances are better than none')
+})
+
 await t.test('tags, filters and only_passing apply before the member is chosen', async t => {
   const { server, client, joinToken } = await groupScene(t)
   const host = await client({ join_token: await joinToken('default'), dns_config: { only_passing: true } })

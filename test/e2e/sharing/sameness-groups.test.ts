@@ -83,14 +83,47 @@ await t.test('removing a member closes its connections, and opens nothing that t
   await once(held, 'data')
   const closed = once(held.resume(), 'close').catch(() => {})
   t.notMatch(await run(west, 'whatif', file(groupOf('north'))), /\+ allow/, 'whatif predicts no opening')
-  t.match(await write(groupOf('north')), /web@partner-east has lost its share of db[^]*exit 0$/)
+  const said = await write(groupOf('north'))
+  t.match(said, /web@partner-east has lost its share of db[^]*exit 0$/)
+  t.match(said, /this revokes web@partner-east => api/, 'the write names the stored revocation')
   await t.resolves(closed, 'the open connection is closed')
   t.equal(await statusOf('/admin'), 403, 'the wildcard does not take over')
+  t.match(await write(groupOf('north', eastName)), /does not override the revocations of web@partner-east => api/, 'so does a return')
+})
+
+await t.test("a share after a revocation starts from the group's terms", async t => {
+  await run(west, 'share', 'api', '--with', `web@${eastName}`)
+  await passes('/v1')
+  t.equal(await statusOf('/admin'), 403, 'the path rule still applies')
+})
+
+await t.test('a copy of an entry with a revocation closes the same access', async t => {
+  await scene.intentions('api', [ofGroup])
+  await run(west, 'unshare', 'api', '--peer', eastName)
+  const { json: copy } = await west.api('GET', '/v1/config/service-intentions/api')
+  await scene.intentions('api', [ofGroup])
+  await passes()
+  await write(copy as object)
+  t.equal(await statusOf(), 403)
+})
+
+await t.test('a member that has lost all services gains none that its group gets later', async t => {
+  await run(west, 'unshare', '--peer', eastName)
+  await scene.intentions('later', [ofGroup])
+  const shares = await run(west, 'share')
+  t.match(shares, /later +web@north +all/, 'the other member gains it')
+  t.match(shares, /later +web@partner-east +denied/)
 })
 
 await t.test('a backup restores the group, and the report names what that reopens', async t => {
   t.match(await run(west, 'snapshot', 'restore', join(directory, 'backup')), /web@partner-east.* db/)
   await t.resolves(passes('/admin'))
+})
+
+await t.test("a file's ended share is not called closed while the group allows its caller", async t => {
+  const path = join(directory, 'access.yaml')
+  writeFileSync(path, `apps:\n  - name: db\n    shares:\n      - with: [web@${eastName}]\n`)
+  t.match(await run(west, 'apply', path), /which has ended\. The sameness group eu allows that caller/)
 })
 
 await t.test('a plain name fails over to the default group, if the imports allow the caller', async t => {
@@ -104,6 +137,8 @@ await t.test('a plain name fails over to the default group, if the imports allow
   t.match(byName, /exit 0$/, 'a call by name needs no local registration of the service')
   await east.api('PUT', '/v1/config', { Kind: 'imported-services', Name: 'west', Services: [{ Name: 'api', Callers: ['job'] }] })
   t.not(await statusOf('/', port), 200, 'an import for another caller refuses it')
+  const resolver = file({ Kind: 'service-resolver', Name: 'api', ConnectTimeout: '3s' })
+  t.match(await run(east, 'config', 'write', resolver), /does not fail over to the default sameness group/, 'a first resolver warns')
 })
 
 await t.test('offboard removes the peer from its groups', async t => {

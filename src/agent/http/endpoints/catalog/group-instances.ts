@@ -1,7 +1,7 @@
 /** Reads a service's instances in the members of a sameness group, for `?sg=` of the health API. */
 import { MeshError } from '../../../../lib/errors.ts'
 import type { CheckServiceNode } from '../../../../mesh/catalog/service.ts'
-import { type GroupMember, membersOfGroup } from '../../../../mesh/config/sameness-group.ts'
+import { type GroupMember, membersOfGroup, silentLast } from '../../../../mesh/config/sameness-group.ts'
 import { asExported } from '../../../catalog/partition-exports.ts'
 import { readTogether } from '../../../catalog/tables/read-set.ts'
 import type { Reading } from '../../../catalog/tables/tables.ts'
@@ -36,7 +36,8 @@ export function groupInstances(call: Call, name: string, read: ReadInstances): R
       const all = reads.read(foreign.exports(service)) ? reads.read(foreign.read(tables => read(tables, service, ''))) : []
       return caller.only(all, () => mayReadImported(caller.authorizer)).map(asExported)
     }
-    return membersOfGroup(group, unfiltered.partitionName).map(({ peer = '', partition }) => ({
+    const members = silentLast(membersOfGroup(group, unfiltered.partitionName), peer => agent.peerings.isSilent(peer))
+    return members.map(({ peer = '', partition }) => ({
       peer,
       partition,
       instances: partition ? exportedBy(partition) : reads.read(read(agent.tables, service, peer)),

@@ -134,7 +134,7 @@ function execute(call: Call): Reply {
   const authorizer = query.token === '' ? caller.authorizer : authorizerOf(call, query.token)
   const visible = (nodes: CheckServiceNode[]) => caller.only(nodes, each => mayReadInstance(authorizer, each))
   const near = nearNode(call, call.query.get('near') || query.service.near)
-  const found = queries.execute(query, { limit, connect, visible, near })
+  const found = queries.execute(query, { limit, connect, visible, near, isSilent: peer => call.agent.peerings.isSilent(peer) })
   const nodes = call.translateWanAddrs && found.peerName !== '' ? found.nodes.map(withWanAddresses) : found.nodes
   return json(
     {

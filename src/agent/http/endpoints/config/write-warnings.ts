@@ -12,6 +12,7 @@ import { edgeNotes } from '../../../catalog/entries/edge-sources.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { emptySubsetNotes } from '../../../snapshots/empty-subsets.ts'
 import type { Call } from '../../route.ts'
+import { groupNotes } from './group-notes.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { hostSource, sourceAddressMeta } from '../../../../mesh/catalog/source-address.ts'
 import { proxyKey } from '../../../../wire/traffic-report.ts'
@@ -59,7 +60,7 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
     ...hostSourceNotes(entry, source),
     ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name))),
     ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
-    ...(isInBatch ? [] : subsetNotes(normal, source)),
+    ...(isInBatch ? [] : routingNotes(normal, source)),
   ]
 }
 
@@ -112,9 +113,15 @@ function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['v
   ]
 }
 
+function routingNotes(entry: ConfigEntry, source: Source): string[] {
+  if (!beginsChain(entry.kind) && entry.kind !== 'sameness-group') return []
+  // Skip an invalid entry: these warnings expect valid entries, and the write refuses an invalid one anyway.
+  if (checkConfigEntry(entry, source.tables.partitionName) !== undefined) return []
+  return [...subsetNotes(entry, source), ...groupNotes(entry, source)]
+}
+
 function subsetNotes(entry: ConfigEntry, { tables, visible, datacenter, trustDomain }: Source): string[] {
-  // Skip an invalid entry: the chain compiler expects valid entries, and the write refuses an invalid one anyway.
-  if (!beginsChain(entry.kind) || checkConfigEntry(entry, tables.partitionName) !== undefined) return []
+  if (!beginsChain(entry.kind)) return []
   const name = configEntryName(entry)
   return emptySubsetNotes(compileWithChange(tables, { service: name, datacenter, trustDomain }, { kind: entry.kind, name, entry }), visible)
 }

@@ -119,7 +119,14 @@ export class SessionDriver {
     this.#options.exporter.extensions = extensions
     this.#options.exporter.isMarked = marked
     this.dispatch({ type: 'opened', marked })
+    this.#followExports()
+  }
+
+  /** Reads all exports, and subscribes to what they depend on. That differs by the peer's extensions, which a dialer learns later. */
+  #followExports(): void {
+    this.#subscription?.close()
     this.#readExports()
+    if (this.#state.phase === 'closed') return
     this.#subscription = this.#options.tables.subscribe(
       () => (this.#waitedOn = this.#topics),
       changed => this.#readExports(changed),
@@ -132,7 +139,7 @@ export class SessionDriver {
     const { exporter } = this.#options
     if (!exporter.extensions && this.#state.phase === 'open') {
       exporter.extensions = extensionsOf(message)
-      if (exporter.extensions) this.#readExports()
+      if (exporter.extensions) this.#followExports()
     }
     this.dispatch({ type: 'message', message })
     this.#chargeImport(this.#lastHeardMs)

@@ -1,9 +1,13 @@
 /**
  * Converts flags in Consul's spelling (`-http-addr=x`, `-cas=true`, values that begin with a dash) for commander, by the rules of Go's flag package.
- * Unknown flags are kept, so that commander reports them. After the first argument, an unknown flag is an argument, as in Go, unless the
- * command takes a list of names.
+ * Unknown flags are kept, so that commander names them wherever they stand. Only a stored value and a program's arguments may look like flags.
  */
 import type { Command, Option } from 'commander'
+
+/** Mail programs turn two hyphens into a dash. */
+const longDash = /^[\u2013\u2014](?=.)/
+/** The names of the arguments that are passed on as they are. */
+const verbatimArguments = new Set(['value', 'token', 'child', 'program', 'envoy-flags'])
 
 export function normaliseArguments(args: readonly string[], program: Command): string[] {
   const out: string[] = []
@@ -14,7 +18,7 @@ export function normaliseArguments(args: readonly string[], program: Command): s
     // For a command that runs a program, the first positional argument ends the command's own flags, as in Go.
     if (operands.length > 0 && runsProgram(command)) return [...out, '--', ...operands, ...args.slice(i)]
     if (arg === '--') return [...out, ...separated([...operands, ...args.slice(i + 1)], true)]
-    const named = /^--?([A-Za-z][A-Za-z0-9-]*)(?:=([\s\S]*))?$/.exec(arg)
+    const named = /^--?([A-Za-z][A-Za-z0-9-]*)(?:=([\s\S]*))?$/.exec(longForm(arg, command))
     const option = named ? findOption(command, named[1]!) : undefined
     // Single-letter flags such as -h are left for commander, unless the command declares a long flag with that name.
     const flag = named && (option || named[1]!.length > 1) ? named : undefined
@@ -24,13 +28,14 @@ export function normaliseArguments(args: readonly string[], program: Command): s
       command = inner
       continue
     }
-    // Mail programs turn two hyphens into a dash.
-    if (!flag && takesList(command) && /^[-\u2013\u2014]./.test(arg)) {
-      out.push(arg.replace(/^[\u2013\u2014]/, '-$&'))
+    if (!option && isOperand(arg, command, operands.length)) {
+      operands.push(arg)
       continue
     }
-    if (!flag || (!option && operands.length > 0 && !takesList(command))) {
-      operands.push(arg)
+    // A command that allows unknown options does so for its arrow, and would take the flag for a name.
+    if (!option && takesArrow(command) && !/^--?h(?:elp)?$/.test(arg)) command.error(`error: unknown option '${arg}'`)
+    if (!flag) {
+      out.push(arg.replace(longDash, '-$&'))
       continue
     }
     const [, name, value] = flag as unknown as [string, string, string | undefined]
@@ -61,10 +66,25 @@ function findOption(command: Command, name: string): Option | undefined {
   return undefined
 }
 
-/** Such a command would run with a mistyped flag as one more name. The exceptions take a program's flags, or the arrow of a call. */
-function takesList(command: Command): boolean {
+/** Converts `-c`, `-c8` and `-XPOST` to the long flag. A word such as `-duraton` is a mistyped long flag, and not `-d uraton`. */
+function longForm(arg: string, command: Command): string {
+  const option = command.options.find(({ short }) => short === arg.slice(0, 2))
+  if (option?.long === undefined || /^-[a-z]{2}[a-z\d_-]*(?:=|$)/.test(arg)) return arg
+  return arg.length === 2 ? option.long : `${option.long}=${arg.slice(2).replace(/^=/, '')}`
+}
+
+/** Decides whether a word that is no known flag is the positional argument at `position`, or else an unknown flag. */
+function isOperand(arg: string, command: Command, position: number): boolean {
   const last = command.registeredArguments.at(-1)
-  return last?.variadic === true && !['child', 'program', 'envoy-flags', 'call'].includes(last.name())
+  const argument = command.registeredArguments[position] ?? (last?.variadic ? last : undefined)
+  if (position > 0 && verbatimArguments.has(argument?.name() ?? '')) return true
+  if (takesArrow(command) && arg.startsWith('->')) return true
+  const isSingle = argument?.variadic === false
+  return longDash.test(arg) || /^-\d/.test(arg) ? isSingle : !/^-./.test(arg)
+}
+
+function takesArrow(command: Command): boolean {
+  return command.registeredArguments.at(-1)?.name() === 'call'
 }
 
 function runsProgram(command: Command): boolean {

@@ -1,6 +1,7 @@
 /** Checks over HTTP/2: H2PING passes when a ping is answered; gRPC uses the standard health service. */
 import http2, { type ClientHttp2Session } from 'node:http2'
 import { messageOf } from '../lib/errors.ts'
+import { decodeGrpcMessage, grpcCodeName, grpcFrame } from '../lib/net/grpc.ts'
 import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { dial, tlsOptions, withDeadline } from './connect.ts'
 import { failure, type Outcome } from './poll.ts'
@@ -94,20 +95,17 @@ function askHealth(session: ClientHttp2Session, authority: string, service: stri
     stream.on('end', () => {
       const { ':status': status, 'grpc-status': code, 'grpc-message': message = '' } = headers
       if (status !== 200) reject(new Error(`unexpected HTTP status code received from server: ${String(status)}`))
-      else if (code !== '0') reject(new Error(`rpc error: code = ${codeName(code)} desc = ${decodeMessage(String(message))}`))
+      else if (code !== '0') reject(new Error(`rpc error: code = ${grpcCodeName(code)} desc = ${decodeGrpcMessage(String(message))}`))
       else resolve(servingStatuses[statusOf(answer)] ?? 'UNKNOWN')
     })
     stream.end(healthRequest(service))
   })
 }
 
-/** An uncompressed gRPC message (with a length of four bytes) whose first field is the service. */
+/** A gRPC message whose first field is the service. */
 function healthRequest(service: string): Buffer {
   const name = Buffer.from(service)
-  const field = name.length === 0 ? name : Buffer.concat([Buffer.from([0x0a, ...varint(name.length)]), name])
-  const head = Buffer.alloc(5)
-  head.writeUInt32BE(field.length, 1)
-  return Buffer.concat([head, field])
+  return grpcFrame(name.length === 0 ? name : Buffer.concat([Buffer.from([0x0a, ...varint(name.length)]), name]))
 }
 
 function varint(value: number): number[] {
@@ -117,20 +115,4 @@ function varint(value: number): number[] {
 /** Reads the first field, an enum below 128. An empty message means 0. */
 function statusOf(answer: Buffer): number {
   return answer.length >= 7 && answer[5] === 0x08 ? answer[6]! : 0
-}
-
-const codeNames = `OK Canceled Unknown InvalidArgument DeadlineExceeded NotFound AlreadyExists PermissionDenied ResourceExhausted
-  FailedPrecondition Aborted OutOfRange Unimplemented Internal Unavailable DataLoss Unauthenticated`.split(/\s+/)
-
-function codeName(code: unknown): string {
-  return codeNames[Number(code)] ?? 'Unknown'
-}
-
-/** Decodes percent-encoding, if the message is validly encoded. */
-function decodeMessage(message: string): string {
-  try {
-    return decodeURIComponent(message)
-  } catch {
-    return message
-  }
 }

@@ -8,7 +8,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { freePorts } from '../test/support/free-ports.ts'
 import { call, until } from '../test/support/processes.ts'
-import { exponentialGapMs, nowMs, type arrivals } from '../src/cli/commands/load/arrivals.ts'
+import { dueTimes, nowMs, type arrivals } from '../src/cli/commands/load/arrivals.ts'
 import { openLoop } from '../src/cli/commands/load/loops.ts'
 import { cpuMicros, tree } from './machine/process.ts'
 import { findEnvoy, moveTo, which } from './machine/programs.ts'
@@ -75,9 +75,10 @@ async function startOthers(name: string, program: string, startPair: typeof star
 }
 
 /** Latency is not measured, so timers suffice in place of a thread for each pair. */
-const timedArrivals: typeof arrivals = async ({ durationMs }, due) => {
-  const endMs = nowMs() + durationMs
-  for (let atMs = nowMs(); atMs < endMs; atMs += exponentialGapMs(rate, Math.random())) due(await delay(Math.max(0, atMs - nowMs()), atMs))
+const timedArrivals: typeof arrivals = async (schedule, due) => {
+  const startMs = nowMs()
+  for (const atMs of dueTimes(schedule)) due(await delay(Math.max(0, startMs + atMs - nowMs()), startMs + atMs))
+  return startMs
 }
 
 /** Returns the number of requests. */

@@ -40,7 +40,7 @@ class Writer {
     this.#bytes.write(String(this.#count % keysEach).padStart(4, '0'), this.#keyAt)
     this.#bytes.write(String(this.#count).padStart(12, '0'), this.#bytes.length - 12)
     return new Promise((resolve, reject) =>
-      this.#connection.send(outcome => (outcome === 200 ? resolve() : reject(new Error(`a write was answered with ${outcome}`)))),
+      this.#connection.send(({ outcome }) => (outcome === 200 ? resolve() : reject(new Error(`a write was answered with ${outcome}`)))),
     )
   }
 

@@ -124,7 +124,7 @@ export const commands: readonly CommandGroup[] = [
   },
   {
     names: ['load'],
-    listed: ['load [options] [target]', 'Send HTTP requests to a service, and report throughput and latency'],
+    listed: ['load [options] [target]', 'Send HTTP or gRPC requests to a service, and report throughput and latency'],
     load: async () => (await import('./commands/load/load.ts')).registerLoad,
   },
   {

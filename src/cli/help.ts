@@ -1,4 +1,4 @@
-/** Groups the list of commands by task, and adds examples to the help of common commands. */
+/** Says where to start, groups the list of commands by task, and adds examples to the help of common commands. */
 import { Help, type Command } from 'commander'
 import { connectionHeading } from './http-flags.ts'
 
@@ -11,6 +11,11 @@ const tasks = {
   'Operate:': 'snapshot operator validate reload maint leave force-leave tls keygen',
   'Store and coordinate:': 'kv lock watch event',
 }
+
+const firstSteps = `Try two peered clusters on this machine:  isthmus dev
+Load-test them, in a second terminal:     isthmus load api@west
+Share a service with a real partner:      isthmus up --help
+`
 
 /** The arguments of each example, by command. A test checks that the examples parse. */
 export const examples: Readonly<Record<string, readonly string[]>> = {
@@ -54,7 +59,12 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
   top: ['api --once'],
   why: ['web@east api GET /v1/orders', 'web http://api.virtual.west.consul/'],
   tap: ['web api'],
-  load: ['api@vendor', 'api@west/v1/orders --as web --rate 500 --duration 30s', 'http://127.0.0.1:9191/ --connections 8'],
+  load: [
+    'api@vendor',
+    'http://api.virtual.west.consul/v1/orders --as web --rate 500 --duration 30s --warm-up 5s',
+    'api@west/v1/orders -n 1000 -c 8 -T application/json -d @order.json',
+    'orders@west/shop.Orders/Get --grpc -d @request.bin',
+  ],
   whatif: ['intentions.hcl'],
   'catalog services': ['--tags'],
   'snapshot save': ['backup.snap'],
@@ -68,6 +78,7 @@ export function arrangeHelp(program: Command): void {
   for (const command of (program.commands as Command[]).sort((a, b) => rank(a) - rank(b)))
     command.helpGroup(order[rank(command)]?.task ?? 'Other:')
   program.commandsGroup('Other:').helpCommand(true)
+  program.addHelpText('before', firstSteps)
   ownFlagsFirst(program)
   for (const [words, lines] of Object.entries(examples)) {
     const command = words.split(' ').reduce<Command | undefined>((at, word) => at?.commands.find(each => each.name() === word), program)

@@ -24,6 +24,11 @@ t.test('commands are listed by task, and their examples have valid flags', async
   }
 })
 
+t.test('the help begins with where to start, and that of a command does not', async t => {
+  t.match(isthmus('--help'), /^Try .* isthmus dev\n.* isthmus load api@west\n.* isthmus up --help\n\nUsage: /)
+  t.match(isthmus('load', '--help'), /^Usage: /)
+})
+
 t.test('bash completes commands and flags', async t => {
   const script = isthmus('completion', 'bash')
   const complete = (words: string) => {

@@ -1,17 +1,21 @@
 // `isthmus load`: arrivals at the rate that was asked for, times from when a request was due, and the end of every kind of response.
 import { once } from 'node:events'
-import { createServer, type RequestListener, type Server } from 'node:http'
+import { createServer, type RequestListener, type Server, type ServerResponse } from 'node:http'
 import { createServer as createTcpServer } from 'node:net'
+import { text as textOf } from 'node:stream/consumers'
+import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
-import { arrivals, exponentialGapMs, nowMs } from '../../src/cli/commands/load/arrivals.ts'
+import { arrivals, dueTimes, nowMs } from '../../src/cli/commands/load/arrivals.ts'
 import type { Target } from '../../src/cli/commands/load/connection.ts'
 import { ResponseReader } from '../../src/cli/commands/load/response-reader.ts'
 import { closedLoop, openLoop } from '../../src/cli/commands/load/loops.ts'
-import { Samples } from '../../src/cli/commands/load/recorder.ts'
+import { Recorder, Samples } from '../../src/cli/commands/load/recorder.ts'
+import { reportText } from '../../src/cli/commands/load/report-text.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { cliPath, start, until } from '../support/processes.ts'
 import { seeded } from '../support/seeded.ts'
 import { isthmus } from './harness.ts'
+import { load } from './load-report.ts'
 
 async function serve(t: { teardown(fn: () => void): unknown }, listener: RequestListener): Promise<number> {
   const server: Server = createServer(listener)
@@ -33,8 +37,9 @@ const target = (port: number, more: Partial<Target> = {}): Target => ({
 })
 
 t.test('gaps are exponential: their mean is that of the rate, and a third of them are longer than it', t => {
-  const random = seeded(3)
-  const gaps = Array.from({ length: 200_000 }, () => exponentialGapMs(1000, random()))
+  const times = [...dueTimes({ count: 200_000, durationMs: 200_000, pacing: 'poisson' }, seeded(3))]
+  const gaps = times.map((atMs, i) => atMs - (times[i - 1] ?? 0))
+  t.ok(times.at(-1)! < 200_000, 'all are due within the duration')
   const mean = gaps.reduce((sum, each) => sum + each, 0) / gaps.length
   t.ok(Math.abs(mean - 1) < 0.02, `mean ${mean} ms at 1,000 a second`)
   const longer = gaps.filter(each => each > 1).length / gaps.length
@@ -46,15 +51,18 @@ t.test('gaps are exponential: their mean is that of the rate, and a third of the
   t.end()
 })
 
+t.test('constant pacing has equal gaps', async t => {
+  t.strictSame([...dueTimes({ count: 4, durationMs: 1000, pacing: 'constant' })], [0, 250, 500, 750])
+})
+
 t.test('arrivals come at the rate, none before it is due', async t => {
   const due: number[] = []
   let early = 0
-  await arrivals({ rate: 500, durationMs: 1000 }, intendedMs => {
+  await arrivals({ count: 500, durationMs: 1000, pacing: 'poisson' }, intendedMs => {
     if (nowMs() < intendedMs - 0.1) early += 1
     due.push(intendedMs)
   })
-  // Poisson: 500 with a standard deviation of 22.
-  t.ok(due.length > 380 && due.length < 620, `${due.length} in a second at 500 a second`)
+  t.equal(due.length, 500)
   t.equal(early, 0)
   t.same(
     due,
@@ -76,6 +84,7 @@ t.test('a stall is seen by every request that was due in it', async t => {
       await new Promise(resolve => setTimeout(resolve, startMs + i * 20 - nowMs()))
       due(startMs + i * 20)
     }
+    return startMs
   }
   const report = await openLoop(target(port), { connections: 1, durationMs: 200, rate: 50 }, every20Ms)
   t.equal(report.answered, 10)
@@ -104,6 +113,107 @@ t.test('what never comes is counted', async t => {
     durationMs: 150,
   })
   t.ok(timedOut.failures['timeout']! >= 1, 'silence')
+})
+
+t.test('throughput covers the time in which the responses arrived', async t => {
+  let queue = Promise.resolve()
+  const port = await serve(t, (_incoming, outgoing) => {
+    queue = queue.then(() => delay(25)).then(() => void outgoing.end())
+  })
+  const report = await load(port, '--rate 200 --duration 100ms')
+  t.equal(report.answered, 20)
+  t.ok(report.requestsPerSecond < 44, `${report.requestsPerSecond} a second from a server that can answer 40`)
+})
+
+t.test('a request without a response counts in the latency, but the wait for it does not lower the throughput', async t => {
+  const port = await serve(t, () => undefined)
+  const closed = await load(port, '-c 2 -z 50ms --timeout 200ms')
+  t.strictSame(closed.failures, { timeout: 2 })
+  t.ok(closed.latencyMs.p50 >= 200, `closed loop: p50 ${closed.latencyMs.p50} ms`)
+  t.equal(closed.seconds.toFixed(3), '0.050', 'the run is as long as its sending')
+  const open = await load(port, '-c 1 -n 5 --rate 100 --timeout 200ms')
+  t.match(open, { requests: 5, errors: 5, answered: 0, failures: { unanswered: Number } }, 'requests that were never sent count, too')
+  t.ok(open.latencyMs.p50 >= 200, `open loop: p50 ${open.latencyMs.p50} ms`)
+})
+
+t.test('an open loop opens the connections that its rate needs, or says that requests had to wait', async t => {
+  const held: ServerResponse[] = []
+  const port = await serve(t, (_incoming, outgoing) => {
+    if (held.push(outgoing) >= 40) for (const each of held) each.end()
+  })
+  t.match(await load(port, '--rate 400 -n 40'), { answered: 40, queued: 0 }, 'all 40 were in flight at once')
+  const { stdout } = await isthmus([
+    'load',
+    `http://127.0.0.1:${await serve(t, () => undefined)}/`,
+    ...'-q 1000 -n 3 -c 1 -t 200ms'.split(' '),
+  ])
+  t.match(stdout, /^queued +[12] waited .* raise --connections$/m)
+})
+
+t.test('the number of requests is exact', async t => {
+  const port = await serve(t, (_incoming, outgoing) => outgoing.end('12345'))
+  const counts = {
+    '-n 10 -c 3': 10,
+    '-n 2': 2,
+    '--rate 3 --duration 1s': 3,
+    '-q 1 -z 100ms': 1,
+    '-q 100 -n 7 --pacing constant': 7,
+    '-q 100 -n 99 -z 50ms': 5,
+  }
+  for (const [flags, count] of Object.entries(counts))
+    t.match(await load(port, flags), { requests: count, statuses: { 200: count }, bytes: 5 * count }, flags)
+})
+
+t.test('the warm-up opens the connections, and is not in the report', async t => {
+  const clients: (number | undefined)[] = []
+  const port = await serve(t, ({ socket }, outgoing) => outgoing.writeHead(clients.push(socket.remotePort) === 1 ? 503 : 200).end())
+  t.match(await load(port, '--warm-up 100ms -n 5 -c 1'), { requests: 5, errors: 0 })
+  t.ok(clients.length > 5, 'the server got further requests')
+  t.equal(new Set(clients).size, 1, 'all used one connection')
+})
+
+t.test('the flags of curl and oha shape the request', async t => {
+  let seen = ''
+  const port = await serve(t, (incoming, outgoing) => {
+    const { method, headers } = incoming
+    void textOf(incoming).then(body => {
+      seen = [method, headers['content-length'], headers['content-type'], headers.authorization, body].filter(Boolean).join(' ')
+      outgoing.end()
+    })
+  })
+  const file = `${t.testdir({ body: 'ä\n' })}/body`
+  const cases: [string[], string][] = [
+    [['-d', '{"a":1}', '-T', 'application/json'], 'POST 7 application/json {"a":1}'],
+    [['-XPUT', '--data-binary', `@${file}`, '-H', 'Content-Type: text/plain'], 'PUT 3 text/plain ä\n'],
+    [['-m', 'patch', '-D', file, '-H', 'content-length: 3'], 'PATCH 3 ä\n'],
+    [['-d', '@-'], 'POST 5 piped'],
+    [['-X', 'POST'], 'POST 0'],
+    [['-u', 'a:b'], 'GET Basic YTpi'],
+  ]
+  for (const [flags, expected] of cases) {
+    const { code } = await isthmus(['load', `http://127.0.0.1:${port}/`, '-n1', ...flags], { stdin: 'piped' })
+    t.strictSame([code, seen], [0, expected], flags.join(' '))
+  }
+})
+
+t.test('a gRPC status in the head or the trailers of HTTP/1.1 decides the outcome', async t => {
+  let served = 0
+  const port = await serve(t, (_incoming, outgoing) => {
+    if (++served === 1) outgoing.setHeader('grpc-status', '7')
+    else outgoing.addTrailers({ 'grpc-status': served === 2 ? '14' : '0' })
+    outgoing.write('abc')
+    outgoing.end()
+  })
+  const statuses = { 'grpc-PermissionDenied': 1, 'grpc-Unavailable': 1, 'grpc-OK': 2 }
+  t.match(await load(port, '-n 4 -c 1'), { errors: 2, statuses, bytes: 12 })
+})
+
+t.test('the report shows the histogram and the byte rates', async t => {
+  const recorder = new Recorder()
+  for (const ms of [0.7, 0.8, 1, 1, 7]) recorder.record({ outcome: 200, reason: '', bodyBytes: 1000 }, 0, ms)
+  const text = reportText(recorder.report({ mode: 'closed', connections: 1, seconds: 2 }), 100)
+  t.match(text, /^bodies +received 2.5 kB\/s, sent 250 B\/s$/m)
+  t.match(text, /max 7.00 ms\n +<= 1 ms +4 #{40}\n +<= 2 ms +0\n +<= 5 ms +0\n +<= 10 ms +1 #{10}$/)
 })
 
 t.test('responses end where they should, however they are cut', t => {
@@ -174,6 +284,14 @@ t.test('the command names a mistake', async t => {
     [['https://127.0.0.1/'], /write http:\/\//],
     [[url], /Nothing answers at 127\.0\.0\.1:\d+ \(ECONNREFUSED\)/],
     [[url, '--as', 'web'], /--as needs SERVICE@PEER/],
+    [[url, '-d', '10s'], /-d is the request body. For a duration, write -z 10s/],
+    [[url, '-d', 'a', '--body-bytes', '1'], /--body <text>' cannot be used with option '--body-bytes/],
+    [[url, '-D', 'no-such.json'], /Cannot read the body from no-such.json: ENOENT/],
+    [[url, '--grpc'], /add \/PACKAGE.SERVICE\/METHOD/],
+    [[url, '--http2', '-H', 'Connection: close'], /does not allow the header Connection/],
+    [[url, '--http2', '-c', '10000', '-p', '1000'], /exceed 100000 requests/],
+    [[url, '-p', '2'], /--streams needs --http2/],
+    [[url, '--pacing', 'constant'], /--pacing needs a rate/],
     [[url, '--rate', 'fast'], /--rate.*write a number/],
     [[url, '--duration', '0s'], /--duration.*above 0/],
     [[url, '--header', 'a: b\r\nc: d'], /write 'name: value'/],

@@ -232,6 +232,12 @@ t.test('load calls a service as a caller that has no port', async t => {
   const elsewhere = { ISTHMUS_HTTP_ADDR: `127.0.0.1:${closedPort}` }
   const args = ['load', 'api@west/orders', '--as', 'job', '--duration', '200ms', '--http-addr', `127.0.0.1:${east.ports.http}`]
   t.match(await node([cliPath, ...args], elsewhere), { code: 0, output: /^statuses +200: \d+$/m }, "its sidecar gets the command's agent")
+  t.match(
+    await load('http://api.virtual.west.consul/orders', '--as', 'job'),
+    { code: 0, output: /^statuses +200: \d+$/m },
+    'by its mesh name',
+  )
+  t.match(await load('h2@west', '--as', 'job'), { code: 0, output: /of HTTP\/2 /m }, "with the service's protocol")
   t.match(await load('api@west', '--as', 'stranger'), { code: 1, output: /requests failed \(403: \d+\).*RBAC: access denied/ })
   t.match(await load('api@west', '--as', '*'), { code: 1, output: /not the name of a local service.*No request was sent/s })
   t.match(await east.cli('load', 'db@west', '--as', 'job'), { code: 1, stderr: /db@west is a tcp service/ })

@@ -1,6 +1,6 @@
 /**
- * Due times of requests in an open loop: a Poisson process, like requests of many independent users. A separate thread (arrivals-thread.ts) sleeps until the next
- * one, because Node's timers only have whole milliseconds and a busy loop would take CPU time from the measured proxies.
+ * Due times of requests in an open loop. A separate thread (arrivals-thread.ts) sleeps until the next one, because Node's timers only have
+ * whole milliseconds and a busy loop would take CPU time from the measured proxies.
  */
 import { Worker } from 'node:worker_threads'
 
@@ -9,25 +9,38 @@ export function nowMs(): number {
   return Number(process.hrtime.bigint()) / 1e6
 }
 
-/** Time to the next arrival at `rate` per second, from a uniform random number in [0, 1). */
-export function exponentialGapMs(rate: number, uniform: number): number {
-  return (-Math.log1p(-uniform) / rate) * 1000
-}
+export const pacings = ['poisson', 'constant'] as const
+export type Pacing = (typeof pacings)[number]
 
-export interface ArrivalsWish {
-  rate: number
+export interface Schedule {
+  count: number
   durationMs: number
-  signal?: AbortSignal | undefined
+  pacing: Pacing
 }
 
-/** Calls `due` at each arrival with its time. Ends after the last one, or when `signal` is aborted. */
-export function arrivals({ signal, ...wish }: ArrivalsWish, due: (intendedMs: number) => void): Promise<void> {
+/**
+ * Yields exactly `count` ascending times below `durationMs`. Those of a Poisson process with a known count are independent and uniformly
+ * distributed, like the requests of many users, so each step draws the earliest of the remaining ones.
+ */
+export function* dueTimes({ count, durationMs, pacing }: Schedule, random = Math.random): Generator<number> {
+  for (let i = 0, atMs = 0; i < count; i++) {
+    if (pacing === 'constant') yield (i * durationMs) / count
+    else yield (atMs -= (durationMs - atMs) * Math.expm1(Math.log1p(-random()) / (count - i)))
+  }
+}
+
+/** Calls `due` at each arrival with its time. Ends after the last one, or when `signal` is aborted, and returns when the schedule began. */
+export function arrivals(schedule: Schedule, due: (intendedMs: number) => void, signal?: AbortSignal): Promise<number> {
   return new Promise((resolve, reject) => {
     // For the bundled program, scripts/build-program.js puts this file beside the bundles.
-    const thread = new Worker(new URL('./arrivals-thread.js', import.meta.url), { workerData: wish })
+    const thread = new Worker(new URL('./arrivals-thread.js', import.meta.url), { workerData: schedule })
+    let startMs = nowMs()
     signal?.addEventListener('abort', () => void thread.terminate())
-    thread.on('message', due)
+    thread.once('message', (ms: number) => {
+      startMs = ms
+      thread.on('message', due)
+    })
     thread.once('error', reject)
-    thread.once('exit', () => resolve())
+    thread.once('exit', () => resolve(startMs))
   })
 }

@@ -1,12 +1,7 @@
-/** A connection of the load generator: sends one request at a time and reports the end of the response. Reconnects if the server has closed it. */
+/** An HTTP/1.1 connection of the load generator. It reconnects if the server has closed it. */
 import { connect, type Socket } from 'node:net'
-import { ResponseReader } from './response-reader.ts'
-
-/** The status of the response, or why there was none. */
-export type Outcome = number | 'connect' | 'closed' | 'malformed' | 'timeout'
-
-/** `reason` is the body of an error response, or the text of another failure. It is empty if there is none. */
-type Done = (outcome: Outcome, reason: string) => void
+import { ResponseReader, type Head } from './response-reader.ts'
+import { closedEarly, Sender } from './sender.ts'
 
 export interface Target {
   host: string
@@ -17,34 +12,26 @@ export interface Target {
   timeoutMs: number
 }
 
-export class Connection {
+export class Connection extends Sender {
   readonly #target: Target
   #socket: Socket | undefined
   #reader: ResponseReader
-  #done: Done | undefined
-  #deadline: NodeJS.Timeout | undefined
-  #startedMs = 0
   #connected = false
 
   constructor(target: Target) {
+    super(target.timeoutMs)
     this.#target = target
     this.#reader = new ResponseReader(target.method)
   }
 
-  /** Call it only after the previous request has ended. */
-  send(done: Done): void {
-    this.#done = done
-    this.#startedMs = performance.now()
-    // One timer for the whole connection: a timer for each request would cost more than the request.
-    this.#deadline ??= setInterval(() => this.#checkTime(), Math.max(10, this.#target.timeoutMs / 4))
+  protected write(): void {
     const socket = (this.#socket ??= this.#open())
     socket.write(this.#target.bytes)
   }
 
-  close(): void {
-    clearInterval(this.#deadline)
-    this.#done = undefined
-    this.#drop()
+  protected abort(): void {
+    this.#socket?.destroy()
+    this.#socket = undefined
   }
 
   #open(): Socket {
@@ -55,42 +42,29 @@ export class Connection {
     socket.once('connect', () => (this.#connected = true))
     socket.on('data', chunk => this.#read(socket, chunk))
     socket.on('error', error => this.#lost(socket, error.message))
-    socket.on('close', () => this.#lost(socket, 'the connection was closed before the response ended'))
+    socket.on('close', () => this.#lost(socket, closedEarly))
     return socket
   }
 
   #read(socket: Socket, chunk: Buffer): void {
     if (socket !== this.#socket) return
-    if (this.#done === undefined) return this.#drop()
+    if (!this.isBusy) return this.abort()
     const head = this.#reader.push(chunk)
     if (head === undefined) return
-    if (typeof head === 'string') return this.#finish('malformed', head)
-    if (!head.keepAlive) this.#drop()
-    this.#finish(head.status, this.#reader.errorBody)
+    if (typeof head === 'string') return this.fail('malformed', head)
+    if (!head.keepAlive) this.abort()
+    this.#answer(head)
   }
 
   #lost(socket: Socket, reason: string): void {
     if (socket !== this.#socket) return
     const head = this.#reader.end()
-    this.#drop()
-    if (head) this.#finish(head.status, this.#reader.errorBody)
-    else this.#finish(this.#connected ? 'closed' : 'connect', reason)
+    this.abort()
+    if (head) this.#answer(head)
+    else this.fail(this.#connected ? 'closed' : 'connect', reason)
   }
 
-  #checkTime(): void {
-    if (this.#done && performance.now() - this.#startedMs > this.#target.timeoutMs) this.#finish('timeout', 'no response within --timeout')
-  }
-
-  #finish(outcome: Outcome, reason: string): void {
-    const done = this.#done
-    if (!done) return
-    this.#done = undefined
-    if (typeof outcome === 'string') this.#drop()
-    done(outcome, reason)
-  }
-
-  #drop(): void {
-    this.#socket?.destroy()
-    this.#socket = undefined
+  #answer({ status, grpc }: Head): void {
+    this.answer({ status, grpc, errorBody: this.#reader.errorBody, bodyBytes: this.#reader.bodyBytes })
   }
 }

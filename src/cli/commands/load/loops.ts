@@ -1,112 +1,165 @@
 /**
- * Runs load in one of two ways. Closed loop: each connection sends its next request after the response, so a slow target gets fewer requests. Open loop: requests
- * are due at a fixed rate, and latency counts from the due time, including the wait for a connection; a stall therefore shows in all requests that it delayed
+ * Runs load in one of two ways. Closed loop: each sender sends its next request after the response, so a slow target gets fewer requests. Open loop: requests
+ * are due at a fixed rate, and latency counts from the due time, including the wait for a sender; a stall therefore shows in all requests that it delayed
  * (no coordinated omission).
  */
-import { arrivals, nowMs } from './arrivals.ts'
+import { arrivals, nowMs, type Pacing } from './arrivals.ts'
 import { Connection, type Target } from './connection.ts'
-import { Recorder, Samples, type LoadReport } from './recorder.ts'
+import { Http2Connection, StreamSender, type Http2Target } from './http2-streams.ts'
+import { Recorder, Samples, type LoadReport, type Run } from './recorder.ts'
+import type { Sender } from './sender.ts'
 
-export interface Wish {
-  connections: number
+/** The measured part of a run, or its warm-up. It ends at the first of its limits. */
+interface Phase {
   durationMs: number
+  requests?: number | undefined
   /** Pass a recorder to read the counts during the run. */
   recorder?: Recorder
-  /** Ends the run early. Open requests are still awaited. */
+}
+
+export interface LoopOptions extends Phase {
+  connections: number
+  /** Runs first on the same connections. The measurement begins, and `onEnd` is called, when its last request has ended. */
+  warmUp?: (Phase & { onEnd?: () => void }) | undefined
+  /** Ends the run early. In-flight requests are still awaited. */
   signal?: AbortSignal
 }
+
+interface OpenLoopOptions extends LoopOptions {
+  rate: number
+  pacing?: Pacing | undefined
+  /** The connections take turns. Otherwise as few as possible are used. */
+  usesAll?: boolean
+}
+
+type Loop = (senders: readonly Sender[], phase: Phase & { recorder: Recorder }) => Promise<Omit<Run, 'connections' | 'streams'>>
 
 /** Limits the memory of an overloaded open loop. Further due requests count as unanswered. */
 const maxWaiting = 1_000_000
 const overloaded = 'the request was due, but its response had not arrived; lower --rate, or raise --connections'
+const unanswered = { outcome: 'unanswered', reason: overloaded, bodyBytes: 0 } as const
 /** Delay after a refused connection, to avoid a busy loop. */
 const pauseMs = 100
 
-export async function closedLoop(
-  target: Target,
-  { connections, durationMs, recorder = new Recorder(), signal }: Wish,
-): Promise<LoadReport> {
-  const startMs = nowMs()
-  const endMs = startMs + durationMs
-  const all = Array.from({ length: connections }, () => new Connection(target))
-  await Promise.all(
-    all.map(
-      connection =>
-        new Promise<void>(resolve => {
-          const next = (): void => {
-            const sentMs = nowMs()
-            if (sentMs >= endMs || signal?.aborted) return resolve()
-            connection.send((outcome, reason) => {
-              recorder.record(outcome, nowMs() - sentMs, reason)
-              if (outcome === 'connect') setTimeout(next, pauseMs)
-              else next()
-            })
-          }
-          next()
-        }),
-    ),
-  )
-  const seconds = (nowMs() - startMs) / 1000
-  all.forEach(each => each.close())
-  return recorder.report({ mode: 'closed', connections, seconds })
+async function run(target: Target | Http2Target, options: LoopOptions, loop: Loop): Promise<LoadReport> {
+  const { connections, warmUp, recorder = new Recorder() } = options
+  const senders = sendersOf(target, connections)
+  try {
+    if (warmUp) await loop(senders, { recorder: new Recorder(), ...warmUp })
+    warmUp?.onEnd?.()
+    const streams = 'streams' in target ? target.streams : undefined
+    return recorder.report({ ...(await loop(senders, { ...options, recorder })), connections, streams })
+  } finally {
+    for (const each of senders) each.close()
+  }
 }
 
-/** With `usesAll`, the connections take turns; otherwise as few as possible are used. `source` provides the due times; tests pass their own. */
-export async function openLoop(
-  target: Target,
-  { connections, durationMs, rate, usesAll, recorder = new Recorder(), signal }: Wish & { rate: number; usesAll?: boolean },
-  source: typeof arrivals = arrivals,
-): Promise<LoadReport> {
-  const startMs = nowMs()
-  const late = new Samples()
-  const idle = Array.from({ length: connections }, () => new Connection(target))
-  const all = [...idle]
-  const waiting: number[] = []
-  let first = 0
-  let open = 0
-  let settled = (): void => undefined
+/** A connection is opened by its first request. Neighbouring senders have different connections, so that light load is spread, too. */
+function sendersOf(target: Target | Http2Target, length: number): Sender[] {
+  if (!('streams' in target)) return Array.from({ length }, () => new Connection(target))
+  const connections = Array.from({ length }, () => new Http2Connection(target))
+  return Array.from({ length: length * target.streams }, (_, i) => new StreamSender(connections[i % length]!))
+}
 
-  const send = (connection: Connection, intendedMs: number): void => {
-    open += 1
-    connection.send((outcome, reason) => {
-      recorder.record(outcome, nowMs() - intendedMs, reason)
-      open -= 1
-      if (outcome === 'connect') setTimeout(() => take(connection), pauseMs)
-      else take(connection)
-    })
-  }
-  const take = (connection: Connection): void => {
-    if (first < waiting.length) {
-      send(connection, waiting[first]!)
-      first += 1
-      return
+/** Throughput covers late responses, but not the final wait for requests that never get one. */
+function secondsOf(startMs: number, sendingEndMs: number, { lastResponseMs }: Recorder): number {
+  return (Math.max(sendingEndMs, lastResponseMs) - startMs) / 1000
+}
+
+export function closedLoop(target: Target | Http2Target, options: LoopOptions): Promise<LoadReport> {
+  return run(target, options, async (senders, { durationMs, requests = Infinity, recorder }) => {
+    const startMs = nowMs()
+    let [sent, lastSentMs] = [0, startMs]
+    const keepSending = (sender: Sender, resolve: () => void): void => {
+      const sentMs = nowMs()
+      if (sentMs >= startMs + durationMs || sent >= requests || options.signal?.aborted) return resolve()
+      sent += 1
+      lastSentMs = sentMs
+      sender.send(result => {
+        recorder.record(result, sentMs, nowMs())
+        if (result.outcome === 'connect') setTimeout(keepSending, pauseMs, sender, resolve)
+        else keepSending(sender, resolve)
+      })
     }
-    waiting.length = first = 0
-    idle.push(connection)
-    if (open === 0) settled()
+    await Promise.all(senders.map(sender => new Promise<void>(resolve => keepSending(sender, resolve))))
+    const endedEarly = sent >= requests || options.signal?.aborted
+    return { mode: 'closed', seconds: secondsOf(startMs, endedEarly ? lastSentMs : startMs + durationMs, recorder) }
+  })
+}
+
+/** `source` provides the due times; tests pass their own. */
+export function openLoop(target: Target | Http2Target, options: OpenLoopOptions, source: typeof arrivals = arrivals): Promise<LoadReport> {
+  const { rate, pacing = 'poisson', signal } = options
+  return run(target, options, async (senders, { requests = Infinity, recorder, ...phase }) => {
+    const durationMs = Math.min(phase.durationMs, (requests / rate) * 1000)
+    const count = Math.max(1, Math.round((rate * durationMs) / 1000))
+    const late = new Samples()
+    const queue = new RequestQueue(senders, recorder, { timeoutMs: target.timeoutMs, usesAll: options.usesAll })
+    const due = (intendedMs: number): void => {
+      late.add(nowMs() - intendedMs)
+      queue.add(intendedMs)
+    }
+    const startMs = signal?.aborted ? nowMs() : await source({ count, durationMs, pacing }, due, signal)
+    const sendingEndMs = signal?.aborted ? nowMs() : startMs + durationMs
+    await queue.drain()
+    return { mode: 'open', rate, seconds: secondsOf(startMs, sendingEndMs, recorder), queued: queue.queued, lateMs: late.latency() }
+  })
+}
+
+/** Gives each due request to a free sender, or keeps it until one is free. */
+class RequestQueue {
+  /** The number of requests that had to wait. */
+  queued = 0
+  readonly #senders: readonly Sender[]
+  readonly #idle: Sender[]
+  readonly #recorder: Recorder
+  readonly #options: { timeoutMs: number; usesAll: boolean | undefined }
+  /** The due times of the waiting requests begin at `#first`. */
+  readonly #waiting: number[] = []
+  #first = 0
+  #onIdle: (() => void) | undefined
+
+  constructor(senders: readonly Sender[], recorder: Recorder, options: { timeoutMs: number; usesAll: boolean | undefined }) {
+    this.#senders = senders
+    this.#idle = [...senders]
+    this.#recorder = recorder
+    this.#options = options
   }
 
-  await source({ rate, durationMs, signal }, intendedMs => {
-    late.add(nowMs() - intendedMs)
-    const connection = usesAll ? idle.shift() : idle.pop()
-    if (connection) send(connection, intendedMs)
-    else if (waiting.length < maxWaiting) waiting.push(intendedMs)
-    else recorder.record('unanswered', 0, overloaded)
-  })
-  const seconds = (signal?.aborted ? nowMs() - startMs : durationMs) / 1000
-  if (open > 0 || first < waiting.length) {
-    await new Promise<void>(resolve => {
-      const timer = setTimeout(resolve, target.timeoutMs)
-      settled = () => {
-        clearTimeout(timer)
-        resolve()
-      }
+  add(intendedMs: number): void {
+    const sender = this.#options.usesAll ? this.#idle.shift() : this.#idle.pop()
+    if (sender) return this.#send(sender, intendedMs)
+    this.queued += 1
+    if (this.#waiting.length < maxWaiting) this.#waiting.push(intendedMs)
+    else this.#recorder.record(unanswered, intendedMs, intendedMs + this.#options.timeoutMs)
+  }
+
+  /** Waits until all requests have ended. Those that remain after one more timeout are recorded as unanswered. */
+  async drain(): Promise<void> {
+    if (this.#idle.length === this.#senders.length) return
+    // The pause lets the last request that was sent on time reach its own timeout first.
+    const timer = setTimeout(() => this.#giveUp(), this.#options.timeoutMs + pauseMs)
+    await new Promise<void>(resolve => (this.#onIdle = resolve))
+    clearTimeout(timer)
+  }
+
+  #giveUp(): void {
+    for (const intendedMs of this.#waiting.splice(this.#first)) this.#recorder.record(unanswered, intendedMs, nowMs())
+    for (const each of this.#senders) each.fail(unanswered.outcome, unanswered.reason)
+  }
+
+  #send(sender: Sender, intendedMs: number): void {
+    sender.send(result => {
+      this.#recorder.record(result, intendedMs, nowMs())
+      if (result.outcome === 'connect') setTimeout(() => this.#release(sender), pauseMs)
+      else this.#release(sender)
     })
   }
-  const unanswered = open + (waiting.length - first)
-  for (let i = 0; i < unanswered; i++) recorder.record('unanswered', 0, overloaded)
-  // A connection that pauses after a refusal must find nothing more to send.
-  waiting.length = 0
-  all.forEach(each => each.close())
-  return recorder.report({ mode: 'open', connections, rate, seconds, lateMs: late.latency() })
+
+  #release(sender: Sender): void {
+    if (this.#first < this.#waiting.length) return this.#send(sender, this.#waiting[this.#first++]!)
+    this.#waiting.length = this.#first = 0
+    this.#idle.push(sender)
+    if (this.#idle.length === this.#senders.length) this.#onIdle?.()
+  }
 }

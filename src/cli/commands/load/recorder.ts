@@ -1,5 +1,5 @@
 /** Collects the results of a run and reports them. Times are in milliseconds. */
-import type { Outcome } from './connection.ts'
+import { isResponse, isSuccess, type Outcome, type Result } from './sender.ts'
 
 export interface Latency {
   mean: number
@@ -10,26 +10,47 @@ export interface Latency {
   max: number
 }
 
-export interface LoadReport {
+/** The number of latencies up to `upToMs`, and above the bound of the previous bucket. */
+export interface Bucket {
+  upToMs: number
+  count: number
+}
+
+/** What a loop knows about its run. */
+export interface Run {
   mode: 'open' | 'closed'
+  /** In an open loop this is a limit, because connections are opened as needed. */
   connections: number
+  /** The limit of in-flight requests on each connection. Set only for HTTP/2. */
+  streams?: number | undefined
   /** The requested rate in an open loop. */
   rate?: number
+  /** The time until the sending ended or the last response arrived, whichever was later. */
   seconds: number
+  /** The number of requests in an open loop that had to wait for a free connection or stream. */
+  queued?: number
+  /** Delay of the generator itself in an open loop. High values mean a busy machine, not a slow mesh. */
+  lateMs?: Latency
+}
+
+export interface LoadReport extends Run {
   /** Number of due requests: each has a response or an error. */
   requests: number
   answered: number
-  /** The requests without a response, or with a status of 400 or above. */
+  /** The requests without a response, with a status of 400 or above, or with a gRPC status other than OK. */
   errors: number
+  /** Responses per second, including those with an error status. */
   requestsPerSecond: number
+  /** The size of all response bodies. */
+  bytes: number
+  bytesPerSecond: number
   statuses: Record<string, number>
   failures: Record<string, number>
   /** The first failure that had a reason, such as the body of an error response. */
-  firstFailure?: { outcome: Outcome | 'unanswered'; reason: string } | undefined
-  /** Latency since the due time in an open loop, since sending in a closed loop. */
+  firstFailure?: { outcome: Outcome; reason: string } | undefined
+  /** Latency since the due time in an open loop, since sending in a closed loop. It includes failed requests, unless they could not connect. */
   latencyMs: Latency
-  /** Delay of the generator itself in an open loop. High values mean a busy machine, not a slow mesh. */
-  lateMs?: Latency
+  histogram: Bucket[]
 }
 
 /** Limits the memory of a long run to 32 MiB for each list. */
@@ -67,38 +88,58 @@ export class Samples {
   }
 }
 
+/** The bounds are 0.1, 0.2, 0.5, 1, 2, 5 ms and so on, so that the histograms of two runs can be compared. */
+const boundOf = (bucket: number) => ([1, 2, 5][bucket % 3]! * 10 ** Math.floor(bucket / 3)) / 10
+const bounds = Array.from({ length: 33 }, (_, bucket) => boundOf(bucket))
+
 export class Recorder {
-  readonly latencies = new Samples()
-  readonly #outcomes = new Map<Outcome | 'unanswered', number>()
+  readonly #latencies = new Samples()
+  readonly #buckets = bounds.map(upToMs => ({ upToMs, count: 0 }))
+  readonly #outcomes = new Map<Outcome, number>()
   requests = 0
   errors = 0
+  /** When the last response arrived, on the clock of `nowMs`. */
+  lastResponseMs = 0
+  #answered = 0
+  #bytes = 0
   #firstFailure: LoadReport['firstFailure']
 
-  record(outcome: Outcome | 'unanswered', latencyMs: number, reason: string): void {
+  record({ outcome, reason, bodyBytes }: Result, sinceMs: number, endMs: number): void {
     this.#outcomes.set(outcome, (this.#outcomes.get(outcome) ?? 0) + 1)
     this.requests += 1
-    if (typeof outcome === 'number') this.latencies.add(latencyMs)
-    if (typeof outcome === 'number' && outcome < 400) return
+    if (outcome !== 'connect') this.#addLatency(endMs - sinceMs)
+    if (isResponse(outcome)) {
+      this.#answered += 1
+      this.#bytes += bodyBytes
+      this.lastResponseMs = endMs
+    }
+    if (isSuccess(outcome)) return
     this.errors += 1
     if (reason !== '') this.#firstFailure ??= { outcome, reason }
   }
 
-  report(run: { mode: 'open' | 'closed'; connections: number; rate?: number; seconds: number; lateMs?: Latency }): LoadReport {
+  report(run: Run): LoadReport {
     const all = [...this.#outcomes]
-    const statuses = Object.fromEntries(all.filter(([outcome]) => typeof outcome === 'number'))
-    const failures = Object.fromEntries(all.filter(([outcome]) => typeof outcome === 'string'))
-    const { lateMs, ...rest } = run
+    const perSecond = (count: number) => (count === 0 ? 0 : count / run.seconds)
+    const isUsed = ({ count }: Bucket) => count > 0
     return {
-      ...rest,
+      ...run,
       requests: this.requests,
-      answered: this.latencies.count,
+      answered: this.#answered,
       errors: this.errors,
-      requestsPerSecond: this.latencies.count / run.seconds,
-      statuses,
-      failures,
+      requestsPerSecond: perSecond(this.#answered),
+      bytes: this.#bytes,
+      bytesPerSecond: perSecond(this.#bytes),
+      statuses: Object.fromEntries(all.filter(([outcome]) => isResponse(outcome))),
+      failures: Object.fromEntries(all.filter(([outcome]) => !isResponse(outcome))),
       ...(this.#firstFailure && { firstFailure: this.#firstFailure }),
-      latencyMs: this.latencies.latency(),
-      ...(lateMs ? { lateMs } : {}),
+      latencyMs: this.#latencies.latency(),
+      histogram: this.#buckets.slice(this.#buckets.findIndex(isUsed), this.#buckets.findLastIndex(isUsed) + 1),
     }
+  }
+
+  #addLatency(ms: number): void {
+    this.#latencies.add(ms)
+    this.#buckets.find(({ upToMs }) => ms <= upToMs)!.count += 1
   }
 }

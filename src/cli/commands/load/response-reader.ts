@@ -8,13 +8,15 @@ export interface Head {
   /** Length of the body; `chunked`; or `close` if the end of the connection ends it. */
   length: number | 'chunked' | 'close'
   keepAlive: boolean
+  /** Set if the head or the trailers have a `grpc-status`. */
+  grpc?: { status: string; message: string } | undefined
 }
 
 /** Maximum length of a head. */
 const maxHeadBytes = 65_536
 /** Maximum length of a chunk's size line. */
 const maxChunkLineBytes = 1024
-const maxErrorBodyBytes = 1024
+export const maxErrorBodyBytes = 1024
 
 function readHead(text: string, method: string): Head | string {
   const match = /^HTTP\/1\.([01]) (\d{3})[ \r]/.exec(text)
@@ -27,6 +29,11 @@ function readHead(text: string, method: string): Head | string {
   const length = field(text, 'content-length')
   if (length === undefined) return { status, length: 'close', keepAlive: false }
   return /^\d{1,15}$/.test(length) ? { status, length: Number(length), keepAlive } : `content-length is ${length}`
+}
+
+function withGrpc(head: Head, fields: string): Head {
+  const status = field(fields, 'grpc-status')
+  return status === undefined ? head : { ...head, grpc: { status, message: field(fields, 'grpc-message') ?? '' } }
 }
 
 function field(head: string, name: string): string | undefined {
@@ -45,6 +52,8 @@ export class ResponseReader {
   #head: Head | undefined
   #left = 0
   #chunks: 'size' | 'data' | 'trailers' = 'size'
+  #trailers = ''
+  #bodyBytes = 0
   #errorBody = noBytes
   #lastText = ''
   #lastHead: Head | undefined
@@ -56,6 +65,11 @@ export class ResponseReader {
   /** The beginning of the last response's body, if its status is 400 or above. Otherwise empty. */
   get errorBody(): string {
     return this.#errorBody === noBytes ? '' : this.#errorBody.toString()
+  }
+
+  /** The size of the last response's body, without the framing of chunks. */
+  get bodyBytes(): number {
+    return this.#bodyBytes
   }
 
   /** The response that these bytes complete; undefined if it is incomplete; a text if it is invalid. */
@@ -76,6 +90,8 @@ export class ResponseReader {
       this.#head = head
       this.#left = typeof head.length === 'number' ? head.length : 0
       this.#chunks = 'size'
+      this.#trailers = ''
+      this.#bodyBytes = 0
       this.#errorBody = noBytes
     }
     return this.#body(this.#head, data)
@@ -91,8 +107,9 @@ export class ResponseReader {
   #headOf(text: string): Head | string {
     if (text === this.#lastText) return this.#lastHead!
     const head = readHead(text, this.#method)
-    if (typeof head !== 'string') [this.#lastText, this.#lastHead] = [text, head]
-    return head
+    if (typeof head === 'string') return head
+    this.#lastText = text
+    return (this.#lastHead = withGrpc(head, text))
   }
 
   #body(head: Head, data: Buffer): Head | string | undefined {
@@ -125,8 +142,10 @@ export class ResponseReader {
       const line = data.toString('latin1', 0, end)
       data = data.subarray(end + 2)
       if (this.#chunks === 'trailers') {
-        if (line !== '') continue
-        return data.length > 0 ? 'bytes after the response' : this.#done(head)
+        if (line === '') return data.length > 0 ? 'bytes after the response' : this.#done(withGrpc(head, this.#trailers))
+        this.#trailers += `${line}\r\n`
+        if (this.#trailers.length > maxHeadBytes) return 'trailers without an end'
+        continue
       }
       const size = /^([0-9A-Fa-f]{1,8})(?:;.*)?$/.exec(line)
       if (!size) return `a chunk size ${JSON.stringify(line.slice(0, 40))}`
@@ -137,6 +156,7 @@ export class ResponseReader {
   }
 
   #noteBody({ status }: Head, data: Buffer, length: number): void {
+    this.#bodyBytes += Math.max(0, Math.min(length, data.length))
     const wanted = Math.min(length, maxErrorBodyBytes - this.#errorBody.length)
     if (status >= 400 && wanted > 0) this.#errorBody = Buffer.concat([this.#errorBody, data.subarray(0, wanted)])
   }

@@ -21,6 +21,8 @@ import { printNotes } from '../../known-names.ts'
 import { callableName, demandKnown, describeHost, noPortText, portTo, readLocalPorts } from '../resolve/lookup.ts'
 
 export interface ServicePort extends HostPort {
+  /** The protocol of the service. Empty if it is not known yet. */
+  protocol: string
   close(): Promise<void>
 }
 
@@ -42,15 +44,16 @@ export async function openServicePort(
   if (service) demandKnown(service)
   if (service?.Protocol === 'tcp')
     throw new UserError(
-      `${shown(name)} is a tcp service, and this command sends only HTTP. Use a load generator for its protocol, such as pgbench, at the address of: isthmus resolve ${shellWord(shown(name))}${sameAgent}`,
+      `${shown(name)} is a tcp service, and this command sends only HTTP and gRPC. Use a load generator for its protocol, such as pgbench, at the address of: isthmus resolve ${shellWord(shown(name))}${sameAgent}`,
     )
+  const protocol = service?.Protocol ?? ''
   if (port) {
     if (flags.as === undefined && port.caller !== hostService) printNotes(context, [`calling as ${visible(port.caller)}, through its port`])
-    return { host: port.host, port: port.port, close: () => Promise.resolve() }
+    return { host: port.host, port: port.port, protocol, close: () => Promise.resolve() }
   }
-  if (flags.as !== undefined) return startSidecar(name, [`--as=${flags.as}`, ...connectionFlags(command)], context)
+  if (flags.as !== undefined) return { protocol, ...(await startSidecar(name, [`--as=${flags.as}`, ...connectionFlags(command)], context)) }
   const host = await callableName(call, name)
-  if (host) return { host, port: 80, close: () => Promise.resolve() }
+  if (host) return { host, port: 80, protocol, close: () => Promise.resolve() }
   const absence = name.peer === '' ? `${shown(name)} has no port on this host.` : noPortText(name, call)
   throw new UserError(`${absence}\nTo call without a port, add --as CALLER, with a local service that may call it.`)
 }
@@ -68,7 +71,7 @@ function connectionFlags(command: Command): string[] {
  * Starts `isthmus run` with a program that prints the upstream's port, and exits when its input closes. The sidecar therefore also ends if
  * this process is killed. It has a process of its own, because the generator would otherwise wait for it, and distort the latency.
  */
-async function startSidecar(name: UpstreamName, flags: string[], context: CliContext): Promise<ServicePort> {
+async function startSidecar(name: UpstreamName, flags: string[], context: CliContext): Promise<Omit<ServicePort, 'protocol'>> {
   const { portVariable } = await import('../../process/child-environment.ts')
   const variable = portVariable(nameKey(names.of(name)))
   const holder = [process.execPath, '-e', `console.log(process.env[${JSON.stringify(variable)}]); process.stdin.resume()`]

@@ -6,7 +6,7 @@ import { parseArgs } from 'node:util'
 import { freePorts } from '../test/support/free-ports.ts'
 import { call, until } from '../test/support/processes.ts'
 import { openLoop } from '../src/cli/commands/load/loops.ts'
-import { moveTo, runOn, which } from './machine/programs.ts'
+import { moveTo, runOn } from './machine/programs.ts'
 import { scratchDirectory } from './machine/scratch.ts'
 import { startBackend } from './path/backend.ts'
 import { Mesh, thisBuild } from './path/pairs/isthmus.ts'
@@ -14,7 +14,6 @@ import { Mesh, thisBuild } from './path/pairs/isthmus.ts'
 const { values } = parseArgs({ options: { seconds: { type: 'string', default: '4' }, only: { type: 'string', default: '' } } })
 const seconds = Number(values.seconds)
 if (!(Number.isInteger(seconds) && seconds > 0)) throw new Error('--seconds must be a positive whole number')
-for (const program of ['wrk', 'h2load']) if (!which(program)) throw new Error(`${program} is missing: install it`)
 
 const directory = scratchDirectory()
 const backend = await startBackend(directory)

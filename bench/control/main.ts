@@ -7,7 +7,7 @@ import { dirname } from 'node:path'
 import { parseArgs } from 'node:util'
 import { messageOf } from '../../src/lib/errors.ts'
 import { consulBin, ConsulProcess } from '../../test/interop/consul-process.ts'
-import { cpuMicros, hasProc } from '../machine/process.ts'
+import { cpuMicros } from '../machine/process.ts'
 import { pinned, runOn, versionOf } from '../machine/programs.ts'
 import { endsWithUs, scratchDirectory } from '../machine/scratch.ts'
 import { Mesh, thisBuild } from '../path/pairs/isthmus.ts'
@@ -165,7 +165,6 @@ function answersTable(findings: AnswersFinding[]): string {
 
 async function main(): Promise<void> {
   const wish = readArguments()
-  if (!hasProc()) throw new Error('this reads CPU time from /proc: run it on Linux')
   const absent: string[] = []
   const missing = (name: string, reason: string) => absent.push(`NOT MEASURED: ${name}: ${reason}`)
   if (!consulBin) missing('consul', 'name it with CONSUL_BIN')

@@ -13,7 +13,7 @@ import { consulBin, ConsulProcess } from '../../test/interop/consul-process.ts'
 import { freePorts } from '../../test/support/free-ports.ts'
 import { ClusterProcess } from '../../test/support/processes.ts'
 import { bulkPorts } from '../machine/bulk-ports.ts'
-import { hasProc, residentBytes } from '../machine/process.ts'
+import { residentBytes } from '../machine/process.ts'
 import { findEnvoy, versionOf } from '../machine/programs.ts'
 import { thisMachine } from '../path/report.ts'
 import { pairedRatio, quantile, summarise } from '../path/statistics.ts'
@@ -137,7 +137,6 @@ async function measureAll(rounds: number, changes: number, idleSeconds: number):
 }
 
 async function main(): Promise<void> {
-  if (!hasProc()) throw new Error('this reads CPU time from /proc: run it on Linux')
   const envoyBin = findEnvoy()
   if (envoyBin === undefined) throw new Error('there is no Envoy in the PATH: name one with ENVOY_BIN')
   const [rounds, changes, idleSeconds, restartCount] = [count('rounds'), count('changes'), count('idle'), count('restarts', 0)]

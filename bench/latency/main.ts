@@ -4,6 +4,7 @@ import { parseArgs } from 'node:util'
 import { setFlagsFromString } from 'node:v8'
 import { openLoop } from '../../src/cli/commands/load/loops.ts'
 import { moveTo } from '../machine/programs.ts'
+import { progress } from '../machine/progress.ts'
 import { scratchDirectory } from '../machine/scratch.ts'
 import { startBackend } from '../path/backend.ts'
 import { mintCertificates } from '../path/certificates.ts'
@@ -49,6 +50,7 @@ async function measureLoad(load: Load, ground: Ground): Promise<Results> {
   if (load.isDaily) builds(wish).forEach(({ build }, i) => (contenders[i]!.start = () => startDailyLife(build, ground)))
   const results: Results = new Map(contenders.map(({ name }) => [name, []]))
   for (let round = 0; round < Number(values.rounds); round++) {
+    progress(`${load.name}: round ${round + 1} of ${values.rounds}`)
     for (const each of contenders) results.get(each.name)!.push(await measureRound(each, ground, load))
     contenders.push(contenders.shift()!)
   }
@@ -67,6 +69,10 @@ await openLoop(targetAt(backend.http), { connections: 100, usesAll: true, rate: 
 setFlagsFromString('--no-turbofan')
 const measured = new Map<Load, Results>()
 for (const each of loads.filter(({ name }) => only.includes(name))) {
+  if (each.millicores && process.getuid?.() !== 0) {
+    console.log(missingLine({ name: each.name, reason: 'a CPU limit needs root' }))
+    continue
+  }
   const load = { ...each, seconds: Number(values.seconds ?? each.seconds) }
   const results = await measureLoad(load, ground)
   measured.set(load, results)

@@ -14,6 +14,7 @@ export function hasProc(): boolean {
 
 /** The process and its descendants; nginx, for example, works in a child process. */
 export function tree(pid: number): number[] {
+  if (!hasProc()) return [pid]
   const parents = new Map<number, number[]>()
   for (const name of readdirSync('/proc')) {
     if (!/^\d+$/.test(name)) continue

@@ -1,11 +1,10 @@
 /**
  * Finds other programs and their versions, and pins processes to cores: core 0 for what is measured, core 1 for the load and the applications. Without `taskset`,
- * or with a single core, nothing is pinned, and the report says so.
+ * or without these cores, nothing is pinned, and the report says so.
  */
 import { spawn, spawnSync } from 'node:child_process'
 import { EventEmitter } from 'node:events'
 import { accessSync, constants, existsSync, readdirSync } from 'node:fs'
-import { availableParallelism } from 'node:os'
 import { delimiter, dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { start, type Running } from '../../test/support/processes.ts'
@@ -18,7 +17,8 @@ export const dist = dirname(dirname(dirname(fileURLToPath(import.meta.url))))
 export const cores = { measured: 0, load: 1 } as const
 export type Core = keyof typeof cores
 
-export const pinned = which('taskset') !== undefined && availableParallelism() > 1
+/** A container may have other cores than these. */
+export const pinned = Object.values(cores).every(core => spawnSync('taskset', ['-c', String(core), 'taskset', '-V']).status === 0)
 
 /** The command line that runs a program on a core. */
 export function onCore(core: Core, command: string, args: string[]): [string, string[]] {

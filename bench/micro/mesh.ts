@@ -15,14 +15,22 @@ const odd: HttpFacts = { method: 'GET', path: '/v1//items/%34%32/../43', headers
 
 export function casesOf(intentions: number): Case[] {
   const plan = planOf(intentions, 100)
-  const label = (what: string) => `${what}, ${intentions} intentions`
-  return [
-    { name: label('authorize: allowed by name'), run: deciding(plan, callers(intentions - 2), plain) },
-    { name: label('authorize: no source, denied'), run: deciding(plan, [callerOf(intentions + 1), callerOf(intentions + 2)], plain) },
-    { name: label('authorize: L7 permissions'), run: deciding(plan, [callerOf(intentions - 1), callerOf(intentions - 2)], plain) },
-    { name: label('authorize: L7, path in two forms'), run: deciding(plan, [callerOf(intentions - 1), callerOf(intentions - 2)], odd) },
-    { name: label('route: upstream and endpoint'), run: routing(plan) },
-  ]
+  const route = { name: `route: upstream and endpoint, ${intentions} intentions`, run: routing(plan) }
+  return [...Object.values(authorizationCases(intentions, plan)), route]
+}
+
+export function authorizationCases(intentions: number, plan = planOf(intentions, 100)) {
+  const caseOf = (what: string, principals: ReturnType<typeof callers>, request: HttpFacts): Case => ({
+    name: `authorize: ${what}, ${intentions} intentions`,
+    run: deciding(plan, principals, request),
+  })
+  const withPermissions = [callerOf(intentions - 1), callerOf(intentions - 2)]
+  return {
+    byName: caseOf('allowed by name', callers(intentions - 2), plain),
+    denied: caseOf('no source, denied', [callerOf(intentions + 1), callerOf(intentions + 2)], plain),
+    byPermission: caseOf('L7 permissions', withPermissions, plain),
+    byOddPath: caseOf('L7, path in two forms', withPermissions, odd),
+  }
 }
 
 /** A few dozen callers spread over all intentions, so that no single entry stays in the CPU cache. */

@@ -20,6 +20,8 @@ export interface Wish extends FieldWish {
   isProduction?: boolean
   rounds: number
   seconds: number
+  /** See `Plan`. */
+  warmUpSeconds?: number
   progress(text: string): void
   /** Called when the contenders are known. */
   missing(absent: Absent): void

@@ -68,6 +68,7 @@ export function fieldOf(hop: Hop, wish: Wish): Field {
   else if (hop === 'guest') forGuest(field, wish)
   else if (hop === 'nat') twoGateways(field, wish)
   else if (hop === 'peer-tcp') fromPeer(field, wish)
+  else if (hop === 'peer') fromPeerBesidePairs(field, wish)
   else if (hop === 'app') apps(field, wish)
   else pairs(field, wish, hop)
   return field
@@ -101,6 +102,13 @@ type Starter = (program: string, ground: Ground, upstreams?: number) => Promise<
 
 const neverReached = { RequestsPerSecond: 1e6, MaxConcurrentRequests: 1e5 }
 
+const direct: Contender = {
+  name: 'direct',
+  version: '',
+  ours: false,
+  start: ({ backend, protocol }) => Promise.resolve({ port: backend[protocol], processes: [], stop: () => Promise.resolve() }),
+}
+
 function pairs(field: FieldOf, wish: Wish, hop: Hop): void {
   for (const { name, version, build } of builds(wish))
     field.contenders.push({
@@ -121,14 +129,12 @@ function pairs(field: FieldOf, wish: Wish, hop: Hop): void {
         name === 'quota' ? startIsthmusPair(build, ground, 0, undefined, neverReached) : startRecordingPair(name, build, ground),
     })
   }
-  field.contenders.push({
-    name: 'direct',
-    version: '',
-    ours: false,
-    start: ({ backend, protocol }) => Promise.resolve({ port: backend[protocol], processes: [], stop: () => Promise.resolve() }),
-  })
+  field.contenders.push(direct)
   field.other('envoy', findEnvoy(), adviceForEnvoy, startEnvoyPair, startEnvoyPair)
-  if (hop !== 'http') return
+  if (hop === 'http') httpPairs(field)
+}
+
+function httpPairs(field: FieldOf): void {
   field.other('nginx', which('nginx'), 'install nginx', startNginxPair)
   field.other('haproxy', which('haproxy'), 'install haproxy', startHaproxyPair)
   field.other('consul', consulBin, 'name it with CONSUL_BIN', startConsulPair)
@@ -163,6 +169,13 @@ function fromPeer(field: FieldOf, wish: Wish): void {
   for (const { name, version, build } of builds(wish))
     field.contenders.push({ name, version, ours: true, start: ground => startPeeredPair(build, ground) })
   field.other('envoy', findEnvoy(), adviceForEnvoy, startEnvoysWithGateway)
+}
+
+/** The same, beside the direct call and the pairs that have no gateway. */
+function fromPeerBesidePairs(field: FieldOf, wish: Wish): void {
+  fromPeer(field, wish)
+  field.contenders.push(direct)
+  httpPairs(field)
 }
 
 /** Calls over reverse sessions, and the same calls through the same two gateways where one can dial the other. */

@@ -6,7 +6,7 @@ import { mkdirSync, writeFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { parseArgs } from 'node:util'
 import { messageOf } from '../../src/lib/errors.ts'
-import { hasProc } from '../machine/process.ts'
+import { progress } from '../machine/progress.ts'
 import { connectionsChart } from './chart.ts'
 import { benchPath, type Wish } from './bench.ts'
 import { others } from './contenders.ts'
@@ -23,7 +23,7 @@ const usage = `npm run bench:path -- [--rounds 15] [--seconds 3] [--only small-6
 --logs     also measure isthmus with the default access log of both sidecars in a file
 --traces   also measure isthmus with 1 % of the requests traced
 --quota    also measure isthmus with a rate and a concurrency limit that are not reached
---production  everything on, as in npm run bench: ACLs, access logs, traces, three servers and a client agent`
+--production  everything on, as in npm run bench -- production: ACLs, access logs, traces, three servers and a client agent`
 
 interface Arguments extends Omit<Wish, 'progress' | 'missing' | 'done'> {
   json: string
@@ -83,10 +83,9 @@ function write(path: string, text: string): void {
 
 try {
   const { json, svg, ...wish } = readArguments()
-  if (!hasProc()) throw new Error('this reads CPU time from /proc: run it on Linux')
   const report = await benchPath({
     ...wish,
-    progress: text => process.stderr.isTTY && process.stderr.write(`\r${text}\u001b[K`),
+    progress,
     missing: each => console.error(missingLine(each)),
     done: each => console.log(scenarioTable(each)),
   })

@@ -31,6 +31,8 @@ export interface Plan {
   rounds: number
   seconds: number
   directory: string
+  /** Replaces the adaptive warm-up of Node programs by one run of this length. */
+  warmUpSeconds?: number
   progress(text: string): void
 }
 
@@ -76,7 +78,9 @@ export async function runRounds(
 }
 
 async function warmedUp(scenario: Scenario, pair: Pair, plan: Plan): Promise<void> {
-  if (!pair.processes.some(({ pid }) => isNode(pid))) return void (await measure(scenario, pair, { ...plan, seconds: 1 }))
+  if (!pair.processes.some(({ pid }) => isNode(pid)))
+    return void (await measure(scenario, pair, { ...plan, seconds: Math.min(1, plan.seconds) }))
+  if (plan.warmUpSeconds !== undefined) return void (await measure(scenario, pair, { ...plan, seconds: plan.warmUpSeconds }))
   let last = Infinity
   for (let run = 0, sent = 0; run < warmUp.runs; run++) {
     const { cpuMicros: cost, requests } = await measure(scenario, pair, { ...plan, seconds: warmUp.seconds })

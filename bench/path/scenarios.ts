@@ -4,7 +4,7 @@ import { loadGrpc, loadHttp, loadHttps, type Loaded } from './load.ts'
 import { loadFromApp } from './pairs/apps.ts'
 import { loadPostgres } from './postgres.ts'
 
-export const hops = ['http', 'grpc', 'tcp', 'peer-tcp', 'postgres', 'gateway', 'edge', 'guest', 'nat', 'app'] as const
+export const hops = ['http', 'grpc', 'tcp', 'peer', 'peer-tcp', 'postgres', 'gateway', 'edge', 'guest', 'nat', 'app'] as const
 export type Hop = (typeof hops)[number]
 
 export interface Scenario {
@@ -41,10 +41,10 @@ const connect = (name: string, connections: number, hop: Hop): Scenario => ({
   run: (port, seconds, directory) => loadHttp({ port, path: '/small', seconds, connections, closing: true }, directory),
 })
 
-const open = (rate: number): Scenario => ({
-  name: `open-${rate}`,
+const open = (rate: number, hop: Hop = 'http'): Scenario => ({
+  name: `${hop === 'http' ? '' : `${hop}-`}open-${rate}`,
   what: `GET of 64 bytes, ${rate} a second (Poisson) over 16 connections`,
-  hop: 'http',
+  hop,
   connections: 16,
   open: true,
   run: (port, seconds, directory) => loadHttp({ port, path: '/small', seconds, connections: 16, rate }, directory),
@@ -74,7 +74,9 @@ export const scenarios: readonly Scenario[] = [
   body('download', 'GET of 1 MiB', '/large', 16),
   body('upload', 'POST of 1 MiB', '/upload', 16, mebibyte),
   connect('connect', 16, 'http'),
-  ...[200, 1000, 4000].map(open),
+  ...[200, 1000, 4000].map(rate => open(rate)),
+  get(64, 'peer'),
+  open(500, 'peer'),
   {
     name: 'grpc',
     what: 'gRPC unary calls of 64 bytes, 8 connections with 8 at a time',

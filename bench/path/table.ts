@@ -76,7 +76,7 @@ function interval({ median, low, high }: Interval): string {
 }
 
 /** Rounds to three significant digits. */
-function short(value: number): string {
+export function short(value: number): string {
   return value >= 100 ? value.toFixed(0) : value >= 10 ? value.toFixed(1) : value.toFixed(2)
 }
 

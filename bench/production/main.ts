@@ -1,12 +1,12 @@
 /**
- * `npm run bench`: the table of docs/performance.md. Everything is on, as in production: ACLs, access logs, traces of 1 % of the requests, three servers and client
+ * `npm run bench -- production`: the table of docs/performance.md. Everything is on, as in production: ACLs, access logs, traces of 1 % of the requests, three servers and client
  * agents. The peers log and trace, too, as far as they can.
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
 import { messageOf } from '../../src/lib/errors.ts'
 import { consulBin } from '../../test/interop/consul-process.ts'
-import { hasProc } from '../machine/process.ts'
+import { progress } from '../machine/progress.ts'
 import { scratchDirectory } from '../machine/scratch.ts'
 import { benchPath } from '../path/bench.ts'
 import { thisMachine } from '../path/report.ts'
@@ -19,10 +19,10 @@ import { prepareRest, restMs } from './rest.ts'
 import { measureStarts, prepareProxies } from './starts.ts'
 import { rowLine, tableHead, type Row } from './table.ts'
 
-const usage = `npm run bench -- [--rounds 9] [--seconds 1] [--only starts,answers,small-64]
+const usage = `npm run bench -- production [--rounds 9] [--seconds 1] [--only starts,answers,small-64]
 
 --only  starts, rest (memory), answers (of agents), and scenarios of bench:path
-It needs etcd. CONSUL_BIN names a Consul to measure beside, ENVOY_BIN an Envoy.
+It takes about 40 minutes, and needs etcd. CONSUL_BIN names a Consul to measure beside, ENVOY_BIN an Envoy.
 "npm run bench -- list" shows the other benchmarks.`
 
 const { values } = parseArgs({
@@ -51,6 +51,7 @@ const print = (rows: Row[]) => rows.forEach(row => console.log(rowLine(row)))
 async function inTurns(measures: (() => Promise<Figure[]>)[]): Promise<Row[]> {
   const all = measures.map((): Figure[][] => [])
   for (let round = 0; round < rounds; round++) {
+    progress(`agents: round ${round + 1} of ${rounds}`)
     const order = [...measures.keys()]
     for (const i of round % 2 === 0 ? order : order.toReversed()) all[i]!.push(await measures[i]!())
   }
@@ -68,6 +69,7 @@ function rowsOf(all: Figure[][][]): Row[] {
 
 async function startClusters(directory: string): Promise<ProductionCluster[]> {
   if (!consulBin) missing('consul', 'name it with CONSUL_BIN')
+  progress('starting the clusters')
   const clusters: ProductionCluster[] = []
   for (const product of consulBin ? (['isthmus', 'consul'] as const) : (['isthmus'] as const))
     clusters.push(await ProductionCluster.start({ product, directory, datacenter: 'dc1' }))
@@ -82,6 +84,7 @@ async function benchRest(): Promise<void> {
     reads.push(await prepareRest(cluster, directory, rounds))
     await prepareAnswers(cluster)
   }
+  progress(`resting for ${restMs / 1000} s`)
   await delay(restMs)
   print(rowsOf(await Promise.all(reads.map(read => read()))))
   await Promise.all(clusters.map(each => each.stop()))
@@ -110,7 +113,6 @@ async function benchAgents(parts: string[]): Promise<void> {
 }
 
 async function main(): Promise<void> {
-  if (!hasProc()) throw new Error('this reads CPU time from /proc: run it on Linux')
   // With this variable, Node parses all root certificates before it runs any program.
   delete process.env['NODE_EXTRA_CA_CERTS']
   const { scenarios } = chosen(only?.filter(name => !ofAgents.includes(name)))
@@ -124,7 +126,7 @@ async function main(): Promise<void> {
     nodes: [],
     builds: [],
     against: ['nginx', 'haproxy', 'envoy'],
-    progress: () => undefined,
+    progress,
     missing: ({ name, reason }) => missing(name, reason),
     done: report => print(pathRows(report)),
   })

@@ -1,4 +1,4 @@
-/** The one table of `npm run bench`, as Markdown: medians, and ratios within a round, each with its 95 % interval. */
+/** The one table of `npm run bench -- production`, as Markdown: medians, and ratios within a round, each with its 95 % interval. */
 import { bootstrap, pairedRatio, type Interval } from '../path/statistics.ts'
 
 const peers = { nginx: 'nginx', haproxy: 'HAProxy', envoy: 'Envoy', consul: 'Consul' } as const

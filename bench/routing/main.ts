@@ -5,6 +5,7 @@
 import { Command } from 'commander'
 import { build, listOf } from '../flags.ts'
 import { dist, findEnvoy, versionOf } from '../machine/programs.ts'
+import { progress } from '../machine/progress.ts'
 import { enterNetwork, networkUnavailable } from '../wan/network.ts'
 import { cases, runCase, type CaseName } from './cases.ts'
 import type { Product } from './cluster.ts'
@@ -39,7 +40,6 @@ if (consul && envoy)
   products.push({ name: `Consul ${versionOf(consul, 'version')}, Envoy ${versionOf(envoy, '--version')}`, consul, envoy })
 else console.log('Consul: NOT MEASURED: it needs CONSUL_BIN and an Envoy.\n')
 
-const progress = (text: string) => console.error(`[${Math.round(process.uptime())} s] ${text}`)
 const printRow = (...cells: (string | number)[]) => console.log(`| ${cells.join(' | ')} |`)
 const printHead = (...cells: string[]) => console.log(`| ${cells.join(' | ')} |\n|${'---|'.repeat(cells.length)}`)
 

@@ -9,8 +9,8 @@ import { messageOf } from '../../src/lib/errors.ts'
 import { consulBin } from '../../test/interop/consul-process.ts'
 import { etcdBin, startConsul, startIsthmus, stopCluster, type Cluster } from '../../test/servers/clusters.ts'
 import { loopbackHost } from '../../test/servers/hosts.ts'
-import { hasProc, residentBytes } from '../machine/process.ts'
-import { versionOf, which } from '../machine/programs.ts'
+import { residentBytes } from '../machine/process.ts'
+import { versionOf } from '../machine/programs.ts'
 import { endsWithUs, scratchDirectory } from '../machine/scratch.ts'
 import { thisMachine } from '../path/report.ts'
 import { pairedRatio, quantile, summarise } from '../path/statistics.ts'
@@ -109,10 +109,6 @@ function report([ours, theirs]: readonly Measured[]): string {
 }
 
 async function main(): Promise<void> {
-  if (!hasProc()) throw new Error('this reads CPU time from /proc: run it on Linux')
-  if (which(etcdBin) === undefined && process.env['ETCD_BIN'] === undefined) {
-    throw new Error('there is no etcd in the PATH: install it, or name it with ETCD_BIN')
-  }
   const [rounds, seconds, changes, deaths] = [values.rounds, values.seconds, values.changes, values.deaths].map(Number) as [
     number,
     number,

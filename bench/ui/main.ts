@@ -5,11 +5,10 @@ import { loadavg } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { viewsPath, type ViewsAnswer } from '../../src/wire/ui-views.ts'
 import { ClusterProcess } from '../../test/support/processes.ts'
-import { newProfile, skip, startBrowser, uiSettings, uiUrl } from '../../test/ui/browser.ts'
+import { newProfile, startBrowser, uiSettings, uiUrl } from '../../test/ui/browser.ts'
 
 const [nodes, perNode, pageCount, seconds] = [500, 10, 50, 20]
 const hasSidecars = process.argv.includes('--sidecars')
-if (skip) throw new Error(skip)
 const cluster = await ClusterProcess.start('large', uiSettings)
 
 const check = (i: number, Status: string) => ({

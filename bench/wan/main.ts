@@ -3,6 +3,7 @@ import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { Command, Option } from 'commander'
 import { build, invalid, listOf } from '../flags.ts'
 import { findEnvoy, versionOf } from '../machine/programs.ts'
+import { progress } from '../machine/progress.ts'
 import { protocols, type Protocol } from './client.ts'
 import { fairness } from './fairness.ts'
 import { blackout, failover, quiet, stalled } from './faults.ts'
@@ -74,7 +75,6 @@ const settings: Settings = {
 }
 const envoyVersion = settings.envoy ? versionOf(settings.envoy, '--version') : 'NOT MEASURED'
 console.log(`Way: ${options.way}. Congestion control: ${options.cc}. Node ${process.versions.node}, Envoy ${envoyVersion}.\n`)
-const progress = (text: string) => console.error(`[${Math.round(process.uptime())} s] ${text}`)
 
 for (const stage of stages) {
   const measurements: (() => Promise<void>)[] = []

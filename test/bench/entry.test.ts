@@ -25,6 +25,23 @@ t.test('each npm script names a listed benchmark, and each benchmark has its pro
 
 t.test('flags and the exit code pass through', async t => {
   t.match(bench('path', '--only', 'nothing'), { status: 1, stderr: /no scenario nothing/ }, 'a named benchmark')
-  t.match(bench('--help'), { status: 0, stdout: /--only {2}starts/ }, 'production is the default')
+  t.match(bench('--only', 'starts', '--help'), { status: 0, stdout: /--only {2}starts/ }, '--only selects parts of production')
   t.match(bench('nothing'), { status: 2, stderr: /npm run bench -- list/ }, 'an unknown name is refused')
+})
+
+const withOnlyNode = (...args: string[]) =>
+  spawnSync(process.execPath, ['scripts/bench.js', ...args], { encoding: 'utf8', env: { PATH: t.testdirName } })
+
+t.test('a benchmark names what it lacks before it starts', async t => {
+  const reasons = { production: /etcd-server/, names: /unshare/, fleet: /unshare/, wan: /util-linux/, neighbour: /wrk.*nghttp2-client/s }
+  for (const [name, stderr] of Object.entries(reasons)) t.match(withOnlyNode(name), { status: 2, stdout: /^$/, stderr }, name)
+})
+
+t.test('the default benchmark needs only Node', { timeout: 180_000 }, async t => {
+  const { status, stdout, stderr } = withOnlyNode('--rounds', '1', '--seconds', '0.1')
+  t.equal(status, 0, stderr)
+  t.match(stderr, /^\[\d+ s\] peer-small-64: round 1 of 1$/m, 'progress is shown')
+  t.match(stdout, /find the route +\d+ ns +\d+ ns\n +authorize a caller +\d+ ns +\d+ ns/, 'decisions with few and many rules')
+  for (const row of ['isthmus +3', 'direct +0', 'http-proxy +2']) t.match(stdout, new RegExp(`^ +${row} +[1-9]`, 'm'), row)
+  t.match(stdout, /^isthmus carried \d.*^ +production /ms, 'the result is explained, and longer benchmarks are named')
 })

@@ -6,10 +6,13 @@ import type { Command, Option } from 'commander'
 
 /** Mail programs turn two hyphens into a dash. */
 const longDash = /^[\u2013\u2014](?=.)/
+/** A word such as `-duraton` is a long flag, even if it is mistyped, and not `-d uraton`. */
+const longWord = /^-[a-z]{2}[a-z\d_-]*(?:=|$)/
 /** The names of the arguments that are passed on as they are. */
 const verbatimArguments = new Set(['value', 'token', 'child', 'program', 'envoy-flags'])
 
-export function normaliseArguments(args: readonly string[], program: Command): string[] {
+export function normaliseArguments(given: readonly string[], program: Command): string[] {
+  const args = [...given]
   const out: string[] = []
   const operands: string[] = []
   let command = program
@@ -18,6 +21,10 @@ export function normaliseArguments(args: readonly string[], program: Command): s
     // For a command that runs a program, the first positional argument ends the command's own flags, as in Go.
     if (operands.length > 0 && runsProgram(command)) return [...out, '--', ...operands, ...args.slice(i)]
     if (arg === '--') return [...out, ...separated([...operands, ...args.slice(i + 1)], true)]
+    if (isCluster(arg, command)) {
+      args.splice(i + 1, 0, arg.slice(0, 2), `-${arg.slice(2)}`)
+      continue
+    }
     const named = /^--?([A-Za-z][A-Za-z0-9-]*)(?:=([\s\S]*))?$/.exec(longForm(arg, command))
     const option = named ? findOption(command, named[1]!) : undefined
     // Single-letter flags such as -h are left for commander, unless the command declares a long flag with that name.
@@ -66,11 +73,18 @@ function findOption(command: Command, name: string): Option | undefined {
   return undefined
 }
 
-/** Converts `-c`, `-c8` and `-XPOST` to the long flag. A word such as `-duraton` is a mistyped long flag, and not `-d uraton`. */
+/** Recognizes short flags that are written as one word, such as `-sI`. */
+function isCluster(arg: string, command: Command): boolean {
+  const [first, second] = [arg.slice(0, 2), `-${arg[2]}`].map(flag => command.options.find(({ short }) => short === flag))
+  return first?.isBoolean() === true && second !== undefined && !longWord.test(arg)
+}
+
+/** Converts `-c`, `-c8` and `-XPOST` to the long flag. */
 function longForm(arg: string, command: Command): string {
   const option = command.options.find(({ short }) => short === arg.slice(0, 2))
-  if (option?.long === undefined || /^-[a-z]{2}[a-z\d_-]*(?:=|$)/.test(arg)) return arg
-  return arg.length === 2 ? option.long : `${option.long}=${arg.slice(2).replace(/^=/, '')}`
+  if (option?.long === undefined || longWord.test(arg)) return arg
+  if (arg.length === 2) return option.long
+  return option.isBoolean() ? arg : `${option.long}=${arg.slice(2).replace(/^=/, '')}`
 }
 
 /** Decides whether a word that is no known flag is the positional argument at `position`, or else an unknown flag. */

@@ -188,6 +188,8 @@ t.test('the flags of curl and oha shape the request', async t => {
     [['-m', 'patch', '-D', file, '-H', 'content-length: 3'], 'PATCH 3 ä\n'],
     [['-d', '@-'], 'POST 5 piped'],
     [['-X', 'POST'], 'POST 0'],
+    [['-sI'], 'HEAD'],
+    [['-sX', 'DELETE'], 'DELETE'],
     [['-u', 'a:b'], 'GET Basic YTpi'],
   ]
   for (const [flags, expected] of cases) {
@@ -214,6 +216,15 @@ t.test('the report shows the histogram and the byte rates', async t => {
   const text = reportText(recorder.report({ mode: 'closed', connections: 1, seconds: 2 }), 100)
   t.match(text, /^bodies +received 2.5 kB\/s, sent 250 B\/s$/m)
   t.match(text, /max 7.00 ms\n +<= 1 ms +4 #{40}\n +<= 2 ms +0\n +<= 5 ms +0\n +<= 10 ms +1 #{10}$/)
+  recorder.record({ outcome: 413, reason: '', bodyBytes: 0 }, 0, 1)
+  t.notMatch(reportText(recorder.report({ mode: 'closed', connections: 1, seconds: 2 }), 100), /sent/, 'a refused body may be unsent')
+})
+
+t.test('a lack of file descriptors is not blamed on the server', async t => {
+  const url = `http://127.0.0.1:${await serve(t, (_incoming, outgoing) => outgoing.end())}/`
+  const running = start('sh', ['-c', 'ulimit -n 100 && exec "$@"', 'sh', process.execPath, cliPath, 'load', url, '-c200', '-n200'])
+  await once(running.child, 'close')
+  t.match(running.log(), /EMFILE.*Lower --connections, or raise "ulimit -n"/s)
 })
 
 t.test('responses end where they should, however they are cut', t => {
@@ -290,6 +301,9 @@ t.test('the command names a mistake', async t => {
     [[url, '--grpc'], /add \/PACKAGE.SERVICE\/METHOD/],
     [[url, '--http2', '-H', 'Connection: close'], /does not allow the header Connection/],
     [[url, '--http2', '-c', '10000', '-p', '1000'], /exceed 100000 requests/],
+    [[url, '--http2', '-X', 'CONNECT'], /CONNECT is not supported/],
+    [[url, '-u', 'ms'], /write name:password/],
+    [[url, '-sS'], /unknown option '--sS'/],
     [[url, '-p', '2'], /--streams needs --http2/],
     [[url, '--pacing', 'constant'], /--pacing needs a rate/],
     [[url, '--rate', 'fast'], /--rate.*write a number/],

@@ -24,6 +24,7 @@ export interface Flags {
   http1?: boolean
   http2?: boolean
   grpc?: boolean
+  silent?: boolean
   json?: boolean
   format: string
 }
@@ -43,7 +44,7 @@ const aliases: [flags: string, name: keyof Flags, parse: (text: string) => unkno
   ['-X, --request <method>', 'method', method],
   ['--data <text>', 'body', String],
   ['--data-binary <text>', 'body', String],
-  ['-a, --basic-auth <name:password>', 'user', String],
+  ['-a, --basic-auth <name:password>', 'user', credentials],
 ]
 
 export function withLoadFlags(command: Command): void {
@@ -52,7 +53,7 @@ export function withLoadFlags(command: Command): void {
     .option('--url <url>', 'the same as a URL for the target')
     .option('--as <caller>', 'call as this service, through a client-only sidecar unless it has a port here; default: the imported port')
     .option('-q, --rate <number>', 'requests per second; default: each connection sends after its response', rate)
-    .addOption(new Option('--pacing <pacing>', 'intervals for --rate: poisson (random) or constant; default: poisson').choices(pacings))
+    .addOption(new Option('--pacing <pacing>', 'intervals for --rate; default: poisson, which is random').choices(pacings))
     .option('-c, --connections <number>', 'default: 64; with --rate, as needed up to 1000, or 10 for HTTP/2', count(1, limits.connections))
     .option(
       '-p, --streams <number>',
@@ -69,10 +70,12 @@ export function withLoadFlags(command: Command): void {
     .option('--body-bytes <number>', 'size of a generated request body', count(0, limits.bodyBytes))
     .option('-H, --header <name:value>', 'a request header; repeatable', header)
     .option('-T, --content-type <type>', 'the content-type header', headerValue)
-    .option('-u, --user <name:password>', 'credentials for basic authentication, also as -a')
+    .option('-u, --user <name:password>', 'credentials for basic authentication, also as -a', credentials)
     .addOption(exclusive('--http1', "use HTTP/1.1; default: the service's protocol, or HTTP/1.1 for other URLs", 'http2', 'grpc'))
     .option('--http2', 'use HTTP/2')
     .addOption(exclusive('--grpc', 'make unary gRPC calls; the path is the method, and the body a binary protobuf message', 'method'))
+    .addOption(exclusive('-I, --head', 'the same as --method HEAD', 'grpc').implies({ method: 'HEAD' }))
+    .option('-s, --silent', 'show no progress')
     .option('--json', 'the same as --format json')
   for (const [flags, name, parse] of aliases)
     command.addOption(new Option(flags).hideHelp().argParser(text => void command.setOptionValueWithSource(name, parse(text), 'cli')))
@@ -111,6 +114,11 @@ function method(text: string): string {
 function header(text: string, before: string[] | undefined): string[] {
   if (!/^[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n]*$/.test(text)) throw new InvalidArgumentError("write 'name: value'.")
   return collectTexts(text, before)
+}
+
+function credentials(text: string): string {
+  if (!text.includes(':')) throw new InvalidArgumentError('write name:password.')
+  return text
 }
 
 function headerValue(text: string): string {

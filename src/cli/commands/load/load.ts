@@ -16,6 +16,7 @@ import { failureText, progressLine, reportText } from './report-text.ts'
 import { readBody, targetOf } from './request.ts'
 
 const defaultDurationMs = 10_000
+const closedLoopConnections = 64
 /** An open loop keeps its rate only while it has a free connection or stream for each due request. */
 const openLoopInFlight = 1000
 const progressMs = 1000
@@ -60,7 +61,8 @@ async function loadTarget(target: Target | Http2Target, requestBytes: number, { 
 
 function connectionsOf(target: Target | Http2Target, flags: Flags): number {
   const streams = 'streams' in target ? target.streams : 1
-  const connections = flags.connections ?? (flags.rate === undefined ? 64 : Math.ceil(openLoopInFlight / streams))
+  const byDefault = flags.rate === undefined ? closedLoopConnections : Math.ceil(openLoopInFlight / streams)
+  const connections = flags.connections ?? Math.min(byDefault, flags.requests ?? Infinity)
   if (connections * streams > limits.inFlight)
     throw new UserError(
       `${connections} connections of ${streams} streams exceed ${limits.inFlight} requests. Lower --connections or --streams`,
@@ -70,18 +72,16 @@ function connectionsOf(target: Target | Http2Target, flags: Flags): number {
 
 function sendLoad(
   target: Target | Http2Target,
-  { rate, pacing, connections, requests, duration, warmUp: warmUpMs }: Flags & { connections: number },
+  { rate, pacing, connections, requests, duration, warmUp: warmUpMs, silent }: Flags & { connections: number },
   signal: AbortSignal,
   { stderr }: CliContext,
 ): Promise<LoadReport> {
   const recorder = new Recorder()
   let shown = { label: warmUpMs ? 'warm-up, ' : '', recorder: warmUpMs ? new Recorder() : recorder, startMs: performance.now() }
-  const progress = setInterval(
-    () => stderr.write(`${shown.label}${progressLine(shown.recorder, performance.now() - shown.startMs)}\n`),
-    progressMs,
-  )
+  const show = (line: string) => silent || stderr.write(`${line}\n`)
+  const progress = setInterval(() => show(shown.label + progressLine(shown.recorder, performance.now() - shown.startMs)), progressMs)
   const onEnd = (): void => {
-    stderr.write(`warm-up ended: ${shown.recorder.requests} requests, ${shown.recorder.errors} failed; they are not in the report\n`)
+    show(`warm-up ended: ${shown.recorder.requests} requests, ${shown.recorder.errors} failed; they are not in the report`)
     shown = { label: '', recorder, startMs: performance.now() }
     progress.refresh()
   }

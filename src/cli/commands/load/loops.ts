@@ -1,7 +1,7 @@
 /**
- * Runs load in one of two ways. Closed loop: each sender sends its next request after the response, so a slow target gets fewer requests. Open loop: requests
- * are due at a fixed rate, and latency counts from the due time, including the wait for a sender; a stall therefore shows in all requests that it delayed
- * (no coordinated omission).
+ * Runs load in one of two ways. Closed loop: each sender sends its next request after the response, so a slow target gets fewer requests.
+ * Open loop: requests are due at a fixed rate, and latency counts from the due time, including the wait for a sender; a stall therefore
+ * shows in all requests that it delayed (no coordinated omission).
  */
 import { arrivals, nowMs, type Pacing } from './arrivals.ts'
 import { Connection, type Target } from './connection.ts'

@@ -18,7 +18,8 @@ export function reportText(report: LoadReport, requestBytes: number): string {
   const streams = report.streams === undefined ? '' : ` of HTTP/2 with ${counted(report.streams, 'stream')} each`
   const connections = counted(report.connections, 'connection') + streams
   const succeeded = errors === 0 ? '' : `, succeeded ${requests - errors} (${((requests - errors) / seconds).toFixed(1)}/s)`
-  const sent = requestBytes === 0 ? '' : `, sent ${bytesText(requestBytes * report.requestsPerSecond)}/s`
+  // A server that refuses a request may not have read its body, so the rate would be too high.
+  const sent = requestBytes === 0 || errors > 0 ? '' : `, sent ${bytesText(requestBytes * report.requestsPerSecond)}/s`
   const lines = [
     `${isOpen ? `open loop, ${report.rate}/s over up to` : 'closed loop,'} ${connections}, ${seconds.toFixed(1)} s`,
     `requests   ${requests}, answered ${answered} (${report.requestsPerSecond.toFixed(1)}/s)${succeeded}`,
@@ -38,7 +39,9 @@ export function failureText({ errors, requests, statuses, failures, firstFailure
   const summary = `${errors} of ${requests} requests failed (${countsText({ ...failed, ...failures })}).`
   if (firstFailure === undefined) return summary
   const reason = firstFailure.reason.replaceAll(/\s+/g, ' ').trim().slice(0, maxReasonLength)
-  return `${summary} The first reason, for ${firstFailure.outcome}: ${visible(reason)}`
+  const lacksFiles = firstFailure.outcome === 'connect' && reason.includes('EMFILE')
+  const advice = lacksFiles ? '\nThis process has run out of file descriptors. Lower --connections, or raise "ulimit -n".' : ''
+  return `${summary} The first reason, for ${firstFailure.outcome}: ${visible(reason)}${advice}`
 }
 
 const counted = (count: number, noun: string) => `${count} ${noun}${count === 1 ? '' : 's'}`

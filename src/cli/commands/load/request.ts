@@ -54,6 +54,7 @@ export function targetOf(url: URL, flags: Flags, body: Buffer | undefined, servi
   const path = url.pathname + url.search
   const common = { host: hostOfUrl(url), port: Number(url.port || 80), timeoutMs: flags.timeout ?? defaultTimeoutMs }
   if (isGrpc || protocol === 'http2') {
+    if (method === 'CONNECT') throw new UserError('CONNECT is not supported over HTTP/2. Use another method, or --http1')
     const streams = flags.streams ?? (flags.rate === undefined ? 1 : 100)
     return { ...common, headers: { ':method': method, ':path': path, ...http2Headers(fields) }, body: content, isGrpc, streams }
   }

@@ -154,7 +154,10 @@ export class Fleet {
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     })
     child.on('message', ({ id, isOk }: { id: number; isOk: boolean }) => this.#replies.get(id)?.(isOk))
-    child.on('exit', () => process.exit(1))
+    child.on('exit', (code, signal) => {
+      console.error(`A process of customers ended with ${signal ?? code}. If it was killed, check that the machine has enough memory.`)
+      process.exit(1)
+    })
     await once(child, 'message')
     return child
   }

@@ -130,7 +130,12 @@ async function serveRounds(size: number): Promise<void> {
 
 async function compare(): Promise<void> {
   const children = new Map([small, large].map(size => [size, fork(import.meta.filename, [String(size)])]))
-  for (const child of children.values()) child.once('exit', code => code === 0 || process.exit(1))
+  for (const [size, child] of children)
+    child.once('exit', (code, signal) => {
+      if (code === 0) return
+      console.error(`The measurement of ${size} pods ended with ${signal ?? code}.`)
+      process.exit(1)
+    })
   await Promise.all(Array.from(children.values(), child => once(child, 'message')))
   const results = new Map([small, large].map(size => [size, [] as Record<string, Cost>[]]))
   for (let round = 0; round < rounds; round += 1) {

@@ -15,9 +15,13 @@ const rows: Record<string, (rules: number) => Case> = {
 /** Returns a table. `seconds` is the length of a measured run of calls, with which the rounds here shrink. */
 export async function measureDecisions(seconds: number): Promise<string> {
   const table = [['', ...sizes.map(rules => `${rules.toLocaleString('en')} rules`)]]
-  for (const [name, caseOf] of Object.entries(rows)) {
+  const roundMs = Math.min(30, 15 * seconds)
+  const all = Object.entries(rows).map(([name, caseOf]) => ({ name, cases: sizes.map(caseOf) }))
+  // The cases share code, so each runs once first. Otherwise V8 would have optimized that code differently for the earlier ones.
+  for (const each of all.flatMap(({ cases }) => cases)) await measure(each, { roundMs, rounds: 1 })
+  for (const { name, cases } of all) {
     const cells = []
-    for (const rules of sizes) cells.push(`${(await measure(caseOf(rules), { roundMs: Math.min(30, 15 * seconds) })).ns.toFixed(0)} ns`)
+    for (const each of cases) cells.push(`${(await measure(each, { roundMs })).ns.toFixed(0)} ns`)
     table.push([name, ...cells])
   }
   return `Time of one decision in a sidecar; a rule is a route or an intention\n${aligned(table)}`

@@ -58,7 +58,7 @@ defaults
   const logs = `$&  log stdout len 4096 format raw local0\n  log-format '${logFormat}'\n${captures}`
   writeFileSync(path, `${head}${records ? text.replace(/^frontend .*\n/, logs) : text}\n`)
   const output = records?.logOf('haproxy') ?? '/dev/null'
-  const running = startOn(core, 'sh', ['-c', 'exec "$0" -db -f "$1" >>"$2"', haproxy, path, output])
+  const running = startOn(core, '/bin/sh', ['-c', 'exec "$0" -db -f "$1" >>"$2"', haproxy, path, output])
   await listening(running, port)
   return running
 }

@@ -4,7 +4,7 @@ import type { HttpFacts } from '../../src/mesh/match/http-facts.ts'
 import type { SidecarPlan } from '../../src/mesh/plan/plan.ts'
 import { names } from '../../src/mesh/snapshot/snapshot.ts'
 import type { Case } from './measure.ts'
-import { callerOf, crowded, crowdedCaller, planOf, planWith } from './plans.ts'
+import { callerOf, callers, crowded, crowdedCaller, planOf, planWith } from './plans.ts'
 
 /** Numbers of intentions. A decision must cost the same for all of them. */
 export const sizes = [10, 1000, 10_000] as const
@@ -31,12 +31,6 @@ export function authorizationCases(intentions: number, plan = planOf(intentions,
     byPermission: caseOf('L7 permissions', withPermissions, plain),
     byOddPath: caseOf('L7, path in two forms', withPermissions, odd),
   }
-}
-
-/** A few dozen callers spread over all intentions, so that no single entry stays in the CPU cache. */
-function callers(count: number) {
-  const step = Math.max(1, Math.floor(count / 64))
-  return Array.from({ length: Math.min(64, count) }, (_, i) => callerOf((i * step) % count))
 }
 
 function deciding(plan: SidecarPlan, principals: ReturnType<typeof callers>, request: HttpFacts): Case['run'] {

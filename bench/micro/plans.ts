@@ -120,3 +120,10 @@ export function callerOf(i: number): Principal {
   const uri = serviceId(trustDomain, 'dc1', `service-${i}`)
   return { uri, peer, identity: parseSpiffeId(uri)! }
 }
+
+/** Returns 64 callers spread over the first `count` intentions, so that no single entry stays in the CPU cache. */
+export function callers(count: number): Principal[] {
+  // An odd step alternates between local callers and those of a peer, so that all sizes have the same mix.
+  const step = Math.floor(count / 64) | 1
+  return Array.from({ length: 64 }, (_, i) => callerOf((i * step) % count))
+}

@@ -1,12 +1,11 @@
 /** Routing decisions: finding the route among few and many, and all decisions for one request: authorization, route, split and endpoint. */
-import { authorizerLimits } from '../../src/mesh/authorization/authorize.ts'
 import { configEntryKinds } from '../../src/mesh/config/config-entry.ts'
 import { compileChain } from '../../src/mesh/routing/discovery-chain-compiler.ts'
 import { chooseSplit, compileRouting, route, type RoutingPlan } from '../../src/mesh/routing/routing.ts'
 import type { RouteFacts } from '../../src/mesh/match/http-facts.ts'
 import { names } from '../../src/mesh/snapshot/snapshot.ts'
 import type { Case } from './measure.ts'
-import { callerOf, planOf } from './plans.ts'
+import { callers, planOf } from './plans.ts'
 
 /** Numbers of routes. A decision must cost the same for all of them. */
 export const routeCounts = [10, 1000, 10_000] as const
@@ -70,9 +69,7 @@ export function wholeCase(routes: number, intentions: number): Case {
   const routing = routingOf(routes)
   const requests = requestsOf(routes)
   const { authorizer, upstreams } = planOf(intentions, 100)
-  const callers = Array.from({ length: Math.min(64, authorizerLimits.maxKnownCallers) }, (_, i) =>
-    callerOf(i * Math.floor((intentions - 2) / 64)),
-  )
+  const principals = callers(intentions - 2)
   const { picker } = upstreams.get(names.upstream('up-7', 'east'))!
   return {
     name: `authorize + route + pick, ${routes} routes, ${intentions} intentions`,
@@ -80,7 +77,7 @@ export function wholeCase(routes: number, intentions: number): Case {
       let ports = 0
       for (let i = 0; i < times; i++) {
         const request = requests[i & 3]!
-        if (authorizer.authorize(callers[i & 63]!, request).allow) ports += 1
+        if (authorizer.authorize(principals[i & 63]!, request).allow) ports += 1
         const { next } = route(routing, request)!
         const resolver = next.kind === 'split' ? chooseSplit(next, (i & 1023) / 1024).resolver : next
         ports += picker.pick()!.port + resolver.targets.length

@@ -9,7 +9,7 @@ export function callsText(report: Report, load: number): string {
   return [
     'A call with a response of 64 bytes; medians of the rounds',
     aligned([
-      ['', '', 'at full load:', '', '', 'at 500/s:'],
+      ['', '', 'at full load:', '', '', 'at 500/s:', '', ''],
       ['', 'proxies', 'requests/s', 'p99 ms', 'CPU µs', 'p50 ms', 'p99 ms', 'CPU µs'],
       ...full.measured.map(each => row(each, find(steady, each.name))),
     ]),

@@ -91,6 +91,8 @@ function longForm(arg: string, command: Command): string {
 function isOperand(arg: string, command: Command, position: number): boolean {
   const last = command.registeredArguments.at(-1)
   const argument = command.registeredArguments[position] ?? (last?.variadic ? last : undefined)
+  // After an unknown subcommand, the error must name that word, and not its flags.
+  if (position > 0 && last === undefined && command.commands.length > 0) return true
   if (position > 0 && verbatimArguments.has(argument?.name() ?? '')) return true
   if (takesArrow(command) && arg.startsWith('->')) return true
   const isSingle = argument?.variadic === false

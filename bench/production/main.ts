@@ -118,7 +118,8 @@ async function main(): Promise<void> {
   const { scenarios } = chosen(only?.filter(name => !ofAgents.includes(name)))
   console.log(tableHead)
   await benchPath({
-    scenarios,
+    // In the hop `peer`, nginx and HAProxy have one proxy fewer than isthmus, which this table could not show.
+    scenarios: scenarios.filter(({ hop }) => only !== undefined || hop !== 'peer'),
     memory: false,
     isProduction: true,
     rounds,

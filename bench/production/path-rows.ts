@@ -9,6 +9,7 @@ const labels: Record<Hop, Record<string, string>> = {
   http: { isthmus: 'two sidecars' },
   grpc: { isthmus: 'two sidecars' },
   tcp: { isthmus: 'two sidecars, tcp' },
+  peer: { isthmus: 'two sidecars and a mesh gateway' },
   'peer-tcp': { isthmus: 'two sidecars and a mesh gateway, tcp' },
   postgres: { isthmus: 'two sidecars, tcp' },
   guest: { isthmus: 'mesh gateway and sidecar, for a guest' },

@@ -3,6 +3,7 @@
  * sent again only if the server states that it has not processed it (RFC 9113, section 8.7), and its latency includes all attempts.
  */
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2'
+import { connect as connectTcp, type Socket } from 'node:net'
 import { hostPort } from '../../../lib/net/address.ts'
 import { maxErrorBodyBytes } from './response-reader.ts'
 import { closedEarly, Sender } from './sender.ts'
@@ -26,6 +27,7 @@ const maxSessionMegabytes = 1_000_000
 
 class Session {
   readonly http2: ClientHttp2Session
+  readonly socket: Socket
   isConnected = false
   /** The server has sent its settings, so it speaks HTTP/2. */
   hasSettings = false
@@ -33,9 +35,17 @@ class Session {
   lastStreamId = Infinity
 
   constructor({ host, port }: Http2Target) {
+    const socket = (this.socket = connectTcp({ host, port, noDelay: true }))
+    // Node only half-closes a drained connection, which would then stay open for as long as the server likes.
+    socket.once('finish', () => socket.destroy())
     const settings = { enablePush: false, initialWindowSize: windowBytes }
     // Further streams wait for the server's settings, because it refuses those above its limit.
-    this.http2 = connect(`http://${hostPort(host, port)}`, { settings, peerMaxConcurrentStreams: 1, maxSessionMemory: maxSessionMegabytes })
+    this.http2 = connect(`http://${hostPort(host, port)}`, {
+      createConnection: () => socket,
+      settings,
+      peerMaxConcurrentStreams: 1,
+      maxSessionMemory: maxSessionMegabytes,
+    })
     this.http2.once('connect', () => {
       this.isConnected = true
       if (!this.http2.destroyed) this.http2.setLocalWindowSize(windowBytes)
@@ -61,12 +71,15 @@ export class Http2Connection {
     if (this.#current && !this.#current.http2.closed && !this.#current.http2.destroyed) return this.#current
     const session = (this.#current = new Session(this.target))
     this.#sessions.add(session)
-    session.http2.once('close', () => this.#sessions.delete(session))
+    session.socket.once('close', () => this.#sessions.delete(session))
     return session
   }
 
   close(): void {
-    for (const { http2 } of this.#sessions) http2.destroy()
+    for (const { http2, socket } of this.#sessions) {
+      http2.destroy()
+      socket.destroy()
+    }
     this.#sessions.clear()
   }
 }
@@ -110,8 +123,9 @@ export class StreamSender extends Sender {
       if (stream !== this.#stream) return
       this.#stream = undefined
       const isUnprocessed = stream.rstCode === constants.NGHTTP2_REFUSED_STREAM || (stream.id ?? Infinity) > session.lastStreamId
-      // A server that accepts one request on each connection lets a request through after the other senders' requests.
-      if (isUnprocessed && attempt <= target.streams + 1) this.write(attempt + 1)
+      // If the server has accepted other requests before its GOAWAY, the run makes progress, and only the timeout limits the attempts.
+      const hasServedOthers = session.lastStreamId > 0 && session.lastStreamId < Infinity
+      if (isUnprocessed && (hasServedOthers || attempt <= target.streams + 1)) this.write(attempt + 1)
       else this.#conclude(stream, session, received)
     })
     if (target.body.length > 0) stream.end(target.body)

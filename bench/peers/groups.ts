@@ -1,9 +1,10 @@
 /**
  * Measures a cluster in which a default sameness group has N members, and N services are exported to and allowed for that group. Each member
  * exports the same N names. The first member is a real cluster that serves the calls; the others are scripted, and their gateway only
- * counts connections. `--sizes 20,200`, `--upstreams 10`, `--rounds 5`.
+ * counts connections. `--sizes 20,200`, `--upstreams 10` (at most 150), `--rounds 5`.
  */
 import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
 import { createServer as createHttpServer } from 'node:http'
 import { createServer, type AddressInfo } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -16,6 +17,7 @@ import { cpuMicros, residentBytes } from '../machine/process.ts'
 import { dist } from '../machine/programs.ts'
 import { endsWithUs } from '../machine/scratch.ts'
 import { quantile } from '../path/statistics.ts'
+import { procAddress } from '../routing/cluster.ts'
 import { HubCluster } from './hub-cluster.ts'
 import { ScriptedPeer } from './scripted-peer.ts'
 
@@ -36,7 +38,7 @@ await Promise.all([idleGateway, app].map(each => once(each, 'listening')))
 const portOf = (server: typeof idleGateway) => (server.address() as AddressInfo).port
 
 /** Starts the member that serves the called names, all with one app. */
-async function startFirstMember(hub: ClusterProcess, Services: string[]): Promise<ClusterProcess> {
+async function startFirstMember(hub: ClusterProcess, Services: string[], gatewayPort: number): Promise<ClusterProcess> {
   const [Name, ...aliases] = Services as [string, ...string[]]
   const first = await ClusterProcess.start('first')
   endsWithUs(first.agent)
@@ -46,13 +48,13 @@ async function startFirstMember(hub: ClusterProcess, Services: string[]): Promis
   for (const alias of aliases) await first.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: alias, Redirect: { Service: Name } })
   for (const each of Services) await first.api('PUT', '/v1/isthmus/shares', { Services: [each], Callers: ['web@hub'] })
   endsWithUs(await first.proxy('sidecar', 'sidecar', '--for', Name))
-  endsWithUs(await first.proxy('gateway', 'gateway', '--address', `127.0.0.1:${(await freePorts(1))[0]}`))
+  endsWithUs(await first.proxy('gateway', 'gateway', '--address', `127.0.0.1:${gatewayPort}`))
   return first
 }
 
-async function openedConnections(cluster: ClusterProcess, proxy: string): Promise<number> {
-  const { text } = await call(cluster.adminPort(proxy), '/metrics')
-  return [...text.matchAll(/^isthmus_proxy_connections_total\S* (\d+)/gm)].reduce((sum, [, count]) => sum + Number(count), 0)
+/** Counts the established connections to a loopback port. */
+function connectionsTo(port: number): number {
+  return readFileSync('/proc/net/tcp', 'latin1').split(`${procAddress('127.0.0.1', port)} 01 `).length - 1
 }
 
 async function measure(size: number): Promise<(string | number)[]> {
@@ -64,7 +66,8 @@ async function measure(size: number): Promise<(string | number)[]> {
     if (status !== 200) throw new Error(`PUT /v1/config: ${status} ${text}`)
   }
   const called = services.slice(0, Number(values.upstreams))
-  const first = await startFirstMember(cluster, called)
+  const [gatewayPort] = (await freePorts(1)) as [number]
+  const first = await startFirstMember(cluster, called, gatewayPort)
   // The last peer is the one that joins and leaves the group.
   await forEachOf(
     size,
@@ -116,7 +119,7 @@ async function measure(size: number): Promise<(string | number)[]> {
     samples.sidecarCpuMs.push((cpuMicros(sidecar) - before[1]!) / 1000)
     samples.removeMs.push(await timed(size))
   }
-  const connections = [await openedConnections(first, 'gateway'), idleConnections]
+  const connections = [connectionsTo(gatewayPort), idleConnections]
   await Promise.all([hub.stop(), first.stop()])
   return [size, exportMs, ...Object.values(samples).map(each => quantile(each, 0.5).toFixed(0)), ...connections, ...memory]
 }

@@ -81,7 +81,7 @@ t.test('a stall is seen by every request that was due in it', async t => {
   const every20Ms: typeof arrivals = async (_wish, due) => {
     const startMs = nowMs()
     for (let i = 0; i < 10; i++) {
-      await new Promise(resolve => setTimeout(resolve, startMs + i * 20 - nowMs()))
+      await new Promise(resolve => setTimeout(resolve, Math.max(0, startMs + i * 20 - nowMs())))
       due(startMs + i * 20)
     }
     return startMs
@@ -196,6 +196,8 @@ t.test('the flags of curl and oha shape the request', async t => {
     const { code } = await isthmus(['load', `http://127.0.0.1:${port}/`, '-n1', ...flags], { stdin: 'piped' })
     t.strictSame([code, seen], [0, expected], flags.join(' '))
   }
+  await isthmus(['load', `http://a:%62@127.0.0.1:${port}/`, '-n1'])
+  t.equal(seen, 'GET Basic YTpi', 'credentials in the URL')
 })
 
 t.test('a gRPC status in the head or the trailers of HTTP/1.1 decides the outcome', async t => {
@@ -298,6 +300,9 @@ t.test('the command names a mistake', async t => {
     [[url, '-d', '10s'], /-d is the request body. For a duration, write -z 10s/],
     [[url, '-d', 'a', '--body-bytes', '1'], /--body <text>' cannot be used with option '--body-bytes/],
     [[url, '-D', 'no-such.json'], /Cannot read the body from no-such.json: ENOENT/],
+    [[url, '-d', 'a=1', '--data', 'b=2'], /give the body once/],
+    [[url, '-d', 'hello', '-H', 'Content-Length: 3'], /says 3, but the body has 5 bytes/],
+    [[url, '-d', 'hello', '-H', 'Transfer-Encoding: chunked'], /Remove the header Transfer-Encoding/],
     [[url, '--grpc'], /add \/PACKAGE.SERVICE\/METHOD/],
     [[url, '--http2', '-H', 'Connection: close'], /does not allow the header Connection/],
     [[url, '--http2', '-c', '10000', '-p', '1000'], /exceed 100000 requests/],

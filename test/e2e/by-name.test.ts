@@ -22,7 +22,9 @@ async function listen(server: Server): Promise<number> {
 }
 
 const outside = await listen(createServer(({ url, headers }, response) => response.end(`${url} ${headers['proxy-authorization']}`)))
-const http2Port = await listen(createHttp2Server((request, response) => response.end(`http2 ${request.url}`)))
+let lastAuthority = ''
+const http2App = createHttp2Server((request, response) => response.end(`http2 ${request.url}`))
+const http2Port = await listen(http2App.on('request', request => (lastAuthority = request.authority)))
 await west.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'h2', Protocol: 'http2' })
 for (const [Name, Port] of Object.entries({ plain: scene.apiApp.port, h2: http2Port })) {
   await west.api('PUT', '/v1/agent/service/register', { Name, Port, Connect: { SidecarService: {} } })
@@ -238,6 +240,8 @@ t.test('load calls a service as a caller that has no port', async t => {
     'by its mesh name',
   )
   t.match(await load('h2@west', '--as', 'job'), { code: 0, output: /of HTTP\/2 /m }, "with the service's protocol")
+  await load('http://h2.virtual.west.consul/', '--as', 'job')
+  t.equal(lastAuthority, 'h2.virtual.west.consul', 'the app gets the host of the URL')
   t.match(await load('api@west', '--as', 'stranger'), { code: 1, output: /requests failed \(403: \d+\).*RBAC: access denied/ })
   t.match(await load('api@west', '--as', '*'), { code: 1, output: /not the name of a local service.*No request was sent/s })
   t.match(await east.cli('load', 'db@west', '--as', 'job'), { code: 1, stderr: /db@west is a tcp service/ })

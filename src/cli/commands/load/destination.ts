@@ -11,8 +11,10 @@ import { callableName, describeHost, nameOf } from '../resolve/lookup.ts'
 import type { Flags } from './flags.ts'
 import { openServicePort } from './service-port.ts'
 
-interface Destination {
+export interface Destination {
   url: URL
+  /** The target's URL as it was given, if the requests go to another address. It supplies the Host header. */
+  given?: URL
   /** The protocol of the service. Empty if it is not known. */
   protocol: string
   close(): Promise<void>
@@ -34,7 +36,7 @@ export async function openDestination(call: AgentCall<Flags>, command: Command):
     // With `up --dns`, the URL works as it is, and must have the identity that curl would get.
     if (flags.as === undefined && (await callableName(call, name)))
       return { ...direct, protocol: (await describeHost(call.client, host))?.Protocol ?? '' }
-    return await openService(name, url.pathname + url.search, call, command)
+    return { ...(await openService(name, url.pathname + url.search, call, command)), given: url }
   } catch (error) {
     // Behind a transparent proxy, the URL also works without access to an agent.
     if (flags.as === undefined && (await connectError({ host, port: Number(url.port || 80) })) === undefined) return direct

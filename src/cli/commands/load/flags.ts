@@ -40,10 +40,10 @@ export const limits = {
 } as const
 
 /** Further spellings from curl and oha, which the help does not list as flags of their own. */
-const aliases: [flags: string, name: keyof Flags, parse: (text: string) => unknown][] = [
+const aliases: [flags: string, name: keyof Flags, parse: (text: string, before: unknown) => unknown][] = [
   ['-X, --request <method>', 'method', method],
-  ['--data <text>', 'body', String],
-  ['--data-binary <text>', 'body', String],
+  ['--data <text>', 'body', onlyBody],
+  ['--data-binary <text>', 'body', onlyBody],
   ['-a, --basic-auth <name:password>', 'user', credentials],
 ]
 
@@ -65,7 +65,9 @@ export function withLoadFlags(command: Command): void {
     .option('--warm-up <duration>', 'first send for this long without measuring', timeOrZero)
     .option('-t, --timeout <duration>', 'time limit of a request; default: 10s', time)
     .option('-m, --method <method>', 'HTTP method, also as -X; default: GET, or POST with a body', method)
-    .addOption(exclusive('-d, --body <text>', 'the request body, @file, or - for standard input', 'bodyFile', 'bodyBytes'))
+    .addOption(
+      exclusive('-d, --body <text>', 'the request body, @file, or - for standard input', 'bodyFile', 'bodyBytes').argParser(onlyBody),
+    )
     .addOption(exclusive('-D, --body-file <file>', 'the same as --body @file', 'bodyBytes'))
     .option('--body-bytes <number>', 'size of a generated request body', count(0, limits.bodyBytes))
     .option('-H, --header <name:value>', 'a request header; repeatable', header)
@@ -78,7 +80,11 @@ export function withLoadFlags(command: Command): void {
     .option('-s, --silent', 'show no progress')
     .option('--json', 'the same as --format json')
   for (const [flags, name, parse] of aliases)
-    command.addOption(new Option(flags).hideHelp().argParser(text => void command.setOptionValueWithSource(name, parse(text), 'cli')))
+    command.addOption(
+      new Option(flags)
+        .hideHelp()
+        .argParser(text => void command.setOptionValueWithSource(name, parse(text, command.getOptionValue(name)), 'cli')),
+    )
   withFormat(command)
 }
 
@@ -104,6 +110,12 @@ function time(text: string): number {
 
 function timeOrZero(text: string): number {
   return durationMs(text) === 0 ? 0 : time(text)
+}
+
+/** curl joins several bodies with `&`, so keeping only the last one would send another request than its user expects. */
+function onlyBody(text: string, before: unknown): string {
+  if (before !== undefined) throw new InvalidArgumentError("give the body once, such as -d 'a=1&b=2'.")
+  return text
 }
 
 function method(text: string): string {

@@ -36,7 +36,7 @@ async function load(call: AgentCall<Flags>, command: Command): Promise<void> {
   const body = await readBody(flags, context)
   const destination = await openDestination(call, command)
   try {
-    await loadTarget(targetOf(destination.url, flags, body, destination.protocol), body?.length ?? 0, call)
+    await loadTarget(targetOf(destination, flags, body), body?.length ?? 0, call)
   } finally {
     await destination.close()
   }

@@ -1,5 +1,6 @@
 /** Builds the request of `isthmus load` from its flags. It is encoded once, so that sending it is cheap. */
 import { createReadStream } from 'node:fs'
+import { unescape } from 'node:querystring'
 import { messageOf } from '../../../lib/errors.ts'
 import { hostOfUrl } from '../../../lib/net/address.ts'
 import { grpcFrame } from '../../../lib/net/grpc.ts'
@@ -10,6 +11,7 @@ import type { CliContext } from '../../context.ts'
 import type { Target } from './connection.ts'
 import { limits, type Flags } from './flags.ts'
 import type { Http2Target } from './http2-streams.ts'
+import type { Destination } from './destination.ts'
 
 type Field = [name: string, value: string]
 
@@ -33,8 +35,10 @@ export async function readBody(flags: Flags, context: CliContext): Promise<Buffe
   })
 }
 
-/** `serviceProtocol` decides unless a flag names a protocol. */
-export function targetOf(url: URL, flags: Flags, body: Buffer | undefined, serviceProtocol: string): Target | Http2Target {
+/** The destination's protocol decides unless a flag names one. */
+export function targetOf(destination: Destination, flags: Flags, body: Buffer | undefined): Target | Http2Target {
+  const { url, given = url, protocol: serviceProtocol } = destination
+  const user = flags.user ?? credentialsOf(given)
   const protocol = flags.grpc ? 'grpc' : flags.http2 ? 'http2' : flags.http1 ? 'http' : serviceProtocol
   const isGrpc = protocol === 'grpc'
   if (isGrpc && !/^\/.+\/[^/]+$/.test(url.pathname))
@@ -45,12 +49,13 @@ export function targetOf(url: URL, flags: Flags, body: Buffer | undefined, servi
   const content = isGrpc ? grpcFrame(body ?? Buffer.alloc(0)) : (body ?? Buffer.alloc(0))
   const needsLength = !isGrpc && (content.length > 0 || ['POST', 'PUT', 'PATCH'].includes(method))
   const fields = fieldsOf(flags, {
-    host: url.host,
+    host: given.host,
     'content-type': flags.contentType ?? (isGrpc ? 'application/grpc' : undefined),
     'content-length': needsLength ? String(content.length) : undefined,
-    authorization: flags.user && `Basic ${Buffer.from(flags.user).toString('base64')}`,
+    authorization: user && `Basic ${Buffer.from(user).toString('base64')}`,
     te: isGrpc ? 'trailers' : undefined,
   })
+  checkFraming(fields, content)
   const path = url.pathname + url.search
   const common = { host: hostOfUrl(url), port: Number(url.port || 80), timeoutMs: flags.timeout ?? defaultTimeoutMs }
   if (isGrpc || protocol === 'http2') {
@@ -61,6 +66,19 @@ export function targetOf(url: URL, flags: Flags, body: Buffer | undefined, servi
   if (flags.streams !== undefined) throw new UserError('--streams needs --http2 or --grpc. For HTTP/1.1, use --connections')
   const head = [`${method} ${path} HTTP/1.1`, ...fields.map(field => field.join(': ')), '', ''].join('\r\n')
   return { ...common, method, bytes: Buffer.concat([Buffer.from(head), content]) }
+}
+
+function credentialsOf({ username, password }: URL): string | undefined {
+  return username || password ? `${unescape(username)}:${unescape(password)}` : undefined
+}
+
+/** Throws if a header contradicts the body, because the server would then read another request than the one that was given. */
+function checkFraming(fields: readonly Field[], content: Buffer): void {
+  for (const [name, value] of fields) {
+    if (/^transfer-encoding$/i.test(name)) throw new UserError(`The body is sent with its length. Remove the header ${name}`)
+    if (/^content-length$/i.test(name) && value !== String(content.length))
+      throw new UserError(`The header ${name} says ${value}, but the body has ${content.length} bytes. Remove the header`)
+  }
 }
 
 /** Returns the fields of --header, after the defaults that they do not replace. */

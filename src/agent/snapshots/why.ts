@@ -191,10 +191,13 @@ function intentionsEntry({ tables }: SnapshotContext, service: string): Intentio
   return entry && (encode(ServiceIntentions, asWritten(entry)) as IntentionsEntry)
 }
 
-function groupOfSource({ tables }: SnapshotContext, { name, peer = '', destination }: Intentions['sources'][number]): string | undefined {
+function groupOfSource({ tables }: SnapshotContext, { name, peer = '', destination }: Intentions['sources'][number]) {
   const { sources = [] } = tables.configEntry('service-intentions', destination).value ?? {}
   const found = sources.find(each => each.name === name && originKey(each) === peer)
-  return found && !isRevocation(found) ? groupOf(found) : undefined
+  const group = found && groupOf(found)
+  if (!group || !isRevocation(found)) return group ? { group } : undefined
+  const isRevokedHere = sources.some(each => !groupOf(each) && each.name === '*' && originKey(each) === peer && isRevocation(each))
+  return { group, revokedIn: isRevokedHere ? destination : '*' }
 }
 
 function expiredShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['expiredShare']> {

@@ -62,8 +62,9 @@ export function explainIntentions(
   const decides = rules.find(rule => rule.decides)
   const from: Provenance[] = decides ? [{ entry: decides.entry, index: decides.index }] : []
   const source = decides && intentions.sources[rules.indexOf(decides)]
-  const group = source && entries.groupOf?.(source)
-  const ofGroup = group ? [`the intention names the sameness group ${group}`] : []
+  const { group, revokedIn } = (source && entries.groupOf?.(source)) ?? {}
+  const overridden = revokedIn ? `, but the revocation in service-intentions/${revokedIn} overrides it` : ''
+  const ofGroup = group ? [`the intention names the sameness group ${group}${overridden}`] : []
   if (group) from.push({ entry: `sameness-group/${group}`, index: entries.indexOf('sameness-group', group) ?? 0 })
   const about = { caller, service, decides, view, plan, entry: entries.intentionsEntry(service) }
   const code = decisionCode(decision)

@@ -85,8 +85,8 @@ export interface WhyScene {
   calledName(name: string): CalledName
   /** Describes a running proxy that cannot apply these intentions to the peer's calls to `target`. */
   incapableProxy?: ((name: string, target: string, peer: string) => string | undefined) | undefined
-  /** Returns the sameness group that a source is derived from. */
-  groupOf?(source: Intentions['sources'][number]): string | undefined
+  /** Returns the sameness group that a source is derived from, and the intentions whose revocation overrides that source, if any. */
+  groupOf?(source: Intentions['sources'][number]): { group: string; revokedIn?: string | undefined } | undefined
   chain(service: string, localCaller?: ChainRequest['localCaller']): CompiledChain
   caller: CallerFacts | { missing: 'service' | 'sidecar' | 'gateway' } | undefined
   peer(name: string): PeerFacts | undefined

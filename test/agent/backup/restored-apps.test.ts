@@ -18,6 +18,6 @@ t.test('a restore keeps the present imported ports in the catalog', async t => {
 })
 
 t.test('a restore names the ports that stay closed', async t => {
-  t.match(restoredApp(key, withPort(9001), withPort(9000, [managedTag], 'db'))?.note, { text: 'stay closed: db@vendor.' })
+  t.match(restoredApp(key, withPort(9001), withPort(9000, [managedTag], 'db'))?.note, 'stay closed: db@vendor.')
   t.equal(restoredApp(key, withPort(9001), withPort(9000))?.note, undefined, 'a moved port is still open')
 })

@@ -144,7 +144,8 @@ const testFiles = words(`
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/traffic/lost-servers agent/traffic/targets
   e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl agent/peering/partner-meta
   e2e/peering/token-mix-ups`)
-const command = /(?<!of |this )isthmus ((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
+const command =
+  /(?<!of |this )isthmus (?!has no )((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/
 
 t.test('each kind of problem is classified', async t => {

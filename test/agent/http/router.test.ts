@@ -112,7 +112,7 @@ t.test('the parameters that are documented are those that are read', async t => 
   // Read by names that stand elsewhere: filters of events, sessions of a lock, refusals of what the community edition has not.
   const elsewhere = new Set(['proxy-node', 'node', 'service', 'tag', 'acquire', 'release', 'near', 'pretty'])
   // Spellings that are taken and not told of, and what every endpoint takes or refuses.
-  const silent = new Set(['token', 'datacenter', 'seperator', 'merge-central-config', 'ns'])
+  const silent = new Set(['token', 'datacenter', 'seperator', 'merge-central-config', 'ns', 'sameness-group'])
   t.same(
     [...read].filter(name => !silent.has(name) && !(name in parameters)),
     [],

@@ -108,11 +108,14 @@ await t.test('a copy of an entry with a revocation closes the same access', asyn
 })
 
 await t.test('a member that has lost all services gains none that its group gets later', async t => {
-  await run(west, 'unshare', '--peer', eastName)
+  await scene.intentions('api', [ofGroup])
+  t.match(await run(west, 'unshare', '--peer', eastName), /- service-intentions\/api: web@partner-east \(all\)/, 'it shows what ends')
   await scene.intentions('later', [ofGroup])
   const shares = await run(west, 'share')
   t.match(shares, /later +web@north +all/, 'the other member gains it')
   t.match(shares, /later +web@partner-east +denied/)
+  await scene.intentions('api', [ofGroup])
+  t.match(await run(west, 'why', `web@${eastName}`, 'api'), /the revocation in service-intentions\/\* overrides it/)
 })
 
 await t.test('a backup restores the group, and the report names what that reopens', async t => {

@@ -187,6 +187,8 @@ export class ConfigEntries {
     options: ChangeOptions,
     suspends?: (entries: ChangeView) => Suspension[],
   ): Promise<ShareChange[]> {
+    // An expansion depends on other entries, so the former entries are expanded before any of them changes.
+    const former = new Map<ConfigEntry | undefined, ShareEntry | undefined>()
     const written = await this.#change(options, view => {
       const suspensions = suspends?.(view) ?? []
       const peers = suspensions.map(each => each.peer)
@@ -194,6 +196,7 @@ export class ConfigEntries {
         const entry = asWritten(computed)
         const { kind, name } = entry
         const stored = view.entry(kind, name)
+        former.set(stored, view.expand(stored))
         // An exported-services entry that has Meta is not deleted with its last export.
         const isEmpty =
           kind === 'service-intentions'
@@ -205,7 +208,7 @@ export class ConfigEntries {
     })
     const { expand } = changeView(this.#tables)
     return written.map(({ before, change }) => ({
-      ...(before && { before: expand(before as ShareEntry) }),
+      ...(before && { before: former.get(before) ?? expand(before as ShareEntry) }),
       after: expand(change.entry ?? change.given),
     }))
   }

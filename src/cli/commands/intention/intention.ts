@@ -53,7 +53,7 @@ export function registerIntention(program: Command, context: CliContext): void {
     const { source, destination, peer } = namesOf(call.args)
     if (peer !== undefined) {
       throw new UserError(
-        `${source}@${peer} is a service of a peer; use: ${shareCommand('deny', `${source}@${peer}`, destination)}${call.sameAgent}`,
+        `${source}@${peer} is a service of a peer; use: ${shareCommand('deny', `${source}@${peer}`, destination)}${call.sameAgent}\nTo remove a denial instead, edit service-intentions/${destination} with "isthmus config" or in the web UI.`,
       )
     }
     const wasMissing = await isMissing(call.client, `${base}/exact`, { source, destination })

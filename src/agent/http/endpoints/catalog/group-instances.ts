@@ -1,5 +1,6 @@
 /** Reads a service's instances in the members of a sameness group, for `?sg=` of the health API. */
 import { MeshError } from '../../../../lib/errors.ts'
+import { advised, isthmus } from '../../../../lib/text/advice.ts'
 import type { CheckServiceNode } from '../../../../mesh/catalog/service.ts'
 import { type GroupMember, membersOfGroup, silentLast } from '../../../../mesh/config/sameness-group.ts'
 import { asExported } from '../../../catalog/partition-exports.ts'
@@ -30,7 +31,10 @@ export function groupInstances(call: Call, name: string, read: ReadInstances): R
   return readTogether(reads => {
     const group = reads.read(unfiltered.configEntry('sameness-group', name))
     if (!group)
-      throw new MeshError('not-found', `there is no sameness-group ${JSON.stringify(name)}; see: isthmus config list --kind sameness-group`)
+      throw new MeshError(
+        'not-found',
+        advised`there is no sameness-group ${JSON.stringify(name)}; see: ${isthmus`config list --kind sameness-group`}`,
+      )
     const exportedBy = (partition: string) => {
       const foreign = unfiltered.foreign(partition)
       const all = reads.read(foreign.exports(service)) ? reads.read(foreign.read(tables => read(tables, service, ''))) : []

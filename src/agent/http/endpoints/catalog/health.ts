@@ -140,7 +140,7 @@ export const healthRoutes: Route[] = [
     path: '/v1/health/service/*',
     needs: filtered,
     takes: ['index', 'wait', 'peer', 'sg', 'tag', 'passing', 'near', 'node-meta', 'filter', 'cached'],
-    what: 'lists instances of a service with their checks; ?peer= for imported ones; ?sg= for the first healthy member of a sameness group',
+    what: 'lists instances of a service with their checks; ?peer= or ?sg= for those of a peer or a group',
     handler: instanceList(
       (tables, name, peer) => tables.instances(name, peer),
       name => name,

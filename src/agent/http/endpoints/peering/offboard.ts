@@ -79,6 +79,6 @@ export const offboardRoute: Route = {
     { resource: 'mesh', access: 'write' },
   ]),
   body: OffboardRequest,
-  what: 'deletes a peering with its exports, intentions, imports, ports, limits and group memberships; needs intentions:write',
+  what: 'deletes a peering with its shares, imports, ports, limits and memberships; needs intentions:write',
   handler: offboard,
 }

@@ -66,6 +66,8 @@ async function establish(call: Call): Promise<Reply> {
     peeringToken: /ISTHMUS\s/.test(request.peeringToken) ? decodeInvitation(request.peeringToken).peeringToken : request.peeringToken,
     meta: request.meta ?? undefined,
   })
+  // `accept` reads the status next, which must not show the problems of the former stream.
+  call.agent.traffic.refresh()
   const reader = { ...sharingSource(call), visible: call.agent.tables, mayReadImports: viewerOf(call).allows('mesh', 'read') }
   const warnings = establishWarnings(reader, request.peerName, issuer)
   return json({

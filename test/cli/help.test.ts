@@ -20,7 +20,11 @@ t.test('commands are listed by task, and their examples have valid flags', async
   for (const group of commands) (await group.load())(program, context)
   for (const [words, lines] of Object.entries(examples)) {
     const command = words.split(' ').reduce((at, word) => at.commands.find(each => each.name() === word)!, program)
-    for (const line of lines) t.strictSame(command.parseOptions(line.split(' ')).unknown, [], `${words} ${line}`)
+    command.saveStateBeforeParse()
+    for (const line of lines) {
+      t.strictSame(command.parseOptions(line.split(' ')).unknown, [], `${words} ${line}`)
+      command.restoreStateBeforeParse()
+    }
   }
 })
 

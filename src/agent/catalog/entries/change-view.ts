@@ -2,6 +2,7 @@
  * The config entries from which a change of imports or shares (exports plus intentions) is computed. Reading an entry adds the condition
  * that it is unchanged at the commit.
  */
+import { routedEntries } from '../../../mesh/access/partner-access.ts'
 import { claimsOf, sourceMeta, withClaims } from '../../../mesh/sharing/claims.ts'
 import { asWritten, expanded } from '../../../mesh/sharing/group-expansion.ts'
 import type { ConfigEntryKind, EntryOf } from '../../../mesh/config/config-entry.ts'
@@ -62,4 +63,10 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>())
       [tables.instances(name), tables.connectInstances(name)].some(each => each.value.length > 0) ||
       (['service-router', 'service-splitter'] as const).some(kind => tables.configEntry(kind, name).value),
   }
+}
+
+/** Adds the stored routes to a view, for code that decides which calls pass. The routes add no condition to the commit. */
+export function withRoutes(view: ChangeView, tables: Tables, datacenter: string): ChangeView {
+  const { chain } = routedEntries((kind, name) => tables.configEntry(kind, name).value, { partition: view.partition, datacenter })
+  return { ...view, chain }
 }

@@ -22,7 +22,7 @@ import { importsFormat } from '../open-store.ts'
 import { storeLimits, type Compare, type CompareRange, type Op, type Store } from '../../store/store.ts'
 import type { Alongside } from '../pending-changes.ts'
 import { beginsChain, demandValidChains, concernsChains } from './chains.ts'
-import { changeView, type ChangeView, type EntryChange } from './change-view.ts'
+import { changeView, type ChangeView, type EntryChange, withRoutes } from './change-view.ts'
 import { commit, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from '../commit.ts'
 import { providersOfEntry } from '../../../mesh/edge/edge-tokens.ts'
 import { keys } from '../keys.ts'
@@ -34,7 +34,6 @@ import { historyWrites } from '../history-writes.ts'
 import { historyEvents } from './history-events.ts'
 import { newerFieldProblem } from './newer-fields.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
-import { routedEntries } from '../../../mesh/access/partner-access.ts'
 import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
 import { withStoredTerms } from '../../../mesh/sharing/share-state.ts'
 import { revocationsForRemoval } from '../../../mesh/access/group-removal.ts'
@@ -115,8 +114,10 @@ export class ConfigEntries {
       this.#refuseIfMisread(next)
       const compare = this.#checkTogether(next.kind, name, next)
       refuseUnenforced(next, this.#tables)
-      if (next.kind === 'sameness-group' && this.#revocationsFor(next, changeView(this.#tables)).length > 0)
-        return { result: 'needs-revocations' }
+      if (next.kind === 'sameness-group') {
+        const view = withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)
+        if (this.#revocationsFor(next, view).length > 0) return { result: 'needs-revocations' }
+      }
       const key = keys.configEntry(next.kind, name)
       // A name with a chain is dialled like a service, so it gets a virtual address.
       const claim = beginsChain(next.kind) ? this.#virtualIps.claim('', name) : { compare: [], ops: [] }
@@ -132,12 +133,7 @@ export class ConfigEntries {
 
   /** Returns the intentions that must change before the members that `next` lacks leave the group. */
   #revocationsFor(next: SamenessGroup, view: ShareEntries): ServiceIntentions[] {
-    return revocationsForRemoval({ ...view, chain: this.#chains() }, next, this.#tables.configEntries('service-intentions').value)
-  }
-
-  #chains(): ShareEntries['chain'] {
-    const place = { partition: this.#tables.partitionName, datacenter: this.#datacenter }
-    return routedEntries((kind, name) => this.#tables.configEntry(kind, name).value, place).chain
+    return revocationsForRemoval(view, next, this.#tables.configEntries('service-intentions').value)
   }
 
   #stored<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
@@ -192,7 +188,7 @@ export class ConfigEntries {
     const written = await this.#change(options, view => {
       const suspensions = suspends?.(view) ?? []
       const peers = suspensions.map(each => each.peer)
-      const entries = compute({ ...view, chain: this.#chains() }).map(computed => {
+      const entries = compute(withRoutes(view, this.#tables, this.#datacenter)).map(computed => {
         const entry = asWritten(computed)
         const { kind, name } = entry
         const stored = view.entry(kind, name)

@@ -1,7 +1,6 @@
 /** Warnings about the consequences of a write that come from sameness groups, and that its access report does not show. */
 import { listed } from '../../../../lib/text/listed.ts'
 import { revocationsForRemoval } from '../../../../mesh/access/group-removal.ts'
-import { routedEntries } from '../../../../mesh/access/partner-access.ts'
 import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import type { ServiceResolver } from '../../../../mesh/config/routing-entry.ts'
@@ -9,7 +8,7 @@ import { memberKey, membersOfGroup, membersOnlyIn, type SamenessGroup } from '..
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { asWritten, groupsNamedBy } from '../../../../mesh/sharing/group-expansion.ts'
 import { isRevocation } from '../../../../mesh/sharing/share-state.ts'
-import { changeView } from '../../../catalog/entries/change-view.ts'
+import { changeView, withRoutes } from '../../../catalog/entries/change-view.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 
 interface Source {
@@ -38,9 +37,8 @@ function lostDefaultNotes({ name, redirect, failover = {} }: ServiceResolver, { 
 }
 
 function removalNotes(next: SamenessGroup, { tables, visible, datacenter }: Source): string[] {
-  const view = changeView(tables)
-  const { chain } = routedEntries((kind, name) => tables.configEntry(kind, name).value, { partition: view.partition, datacenter })
-  const revoked = revocationsForRemoval({ ...view, chain }, next, visible.configEntries('service-intentions').value).flatMap(entry => {
+  const view = withRoutes(changeView(tables), tables, datacenter)
+  const revoked = revocationsForRemoval(view, next, visible.configEntries('service-intentions').value).flatMap(entry => {
     const stored = new Set(view.entry('service-intentions', entry.name)?.sources)
     return entry.sources.filter(each => !stored.has(each)).map(each => callText(each, entry))
   })

@@ -47,7 +47,7 @@ export const AclToken = z.object({
   local: z.boolean().default(false),
   /** The auth method of the login that created the token. */
   authMethod: z.string().optional(),
-  /** What the auth method has verified about the client, such as its pod. */
+  /** The client's attributes that the auth method verified at the login, such as its pod. */
   loginMeta: z.record(z.string(), z.string()).optional().meta({ internal: true }),
   /** The join token with which the token was enrolled, and the joined host that it belongs to. Read them with enrolled-tokens.ts. */
   joinTokenId: z.string().optional().meta({ internal: true }),

@@ -1,6 +1,6 @@
 /**
  * Config entries of kind sameness-group: an ordered list of peers and partitions in which a service name means the same service. Other
- * entries name a group instead of its members. `membersOfGroup` is the only reader of the list.
+ * entries name a group instead of its members. Use `membersOfGroup` for their order, because it applies `IncludeLocal`.
  */
 import * as z from 'zod'
 import { peerNamePattern } from '../names/service-name.ts'

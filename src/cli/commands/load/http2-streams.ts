@@ -84,7 +84,7 @@ export class Http2Connection {
   }
 }
 
-/** What has arrived on a stream. `fields` has the headers and the trailers. */
+/** The part of a stream's response that has arrived so far. `fields` has the headers and the trailers. */
 interface Received {
   fields: Record<string, unknown>
   bodyBytes: number

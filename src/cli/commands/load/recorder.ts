@@ -16,7 +16,7 @@ export interface Bucket {
   count: number
 }
 
-/** What a loop knows about its run. */
+/** The settings and the timing of a run, which its loop adds to the recorded results. */
 export interface Run {
   mode: 'open' | 'closed'
   /** In an open loop this is a limit, because connections are opened as needed. */

@@ -16,7 +16,7 @@ import { judgeConsulData } from './config/consul-data.ts'
 import type { JoinSettings } from './config/join-settings.ts'
 import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
 import { watchConfigFiles } from './config/watch-files.ts'
-import type { AgentParts, ServerParts } from './http/parts.ts'
+import { type ServerParts, isServer, type LocalParts } from './http/parts.ts'
 import { startListeners, type ListenerOptions, type Listeners } from './listeners/listeners.ts'
 import type { NodeAccess } from './members/node-access.ts'
 import { joinedHostToken, openOwnAccess } from './self/own-access.ts'
@@ -100,7 +100,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
       ? await openClient(config, config.join, context)
       : await (await import('./server-agent.ts')).openServer(config, context)
     const { parts, ca, left, grpcTlsPort, isNewCluster = false } = opened
-    await extension?.start(parts as ServerParts, logger, closing)
+    if (isServer(parts)) await extension?.start(parts, logger, closing)
     listeners = await startListeners(config, { ...opened, logger, dnsNames: extension?.dnsNames, clock: options.clock }, closing)
     const { api, dnsPort } = listeners
     const { httpUrl, httpsUrl } = api
@@ -155,8 +155,7 @@ async function openClient(config: AgentConfig, means: JoinSettings, context: Cli
   const { metrics, resolver } = parts
   const dns = { names, metrics, resolver, defaultToken: dnsToken, logger: context.logger, datacenter: parts.config.datacenter }
   return {
-    // A client agent has only the local parts. Requests that need the others are relayed.
-    parts: parts as AgentParts,
+    parts,
     ca,
     relay,
     left,
@@ -165,7 +164,7 @@ async function openClient(config: AgentConfig, means: JoinSettings, context: Cli
 }
 
 /** Implements `auto_reload_config`. If the changed files are invalid, the agent keeps its present configuration. */
-function reloadOnChange(sources: ConfigSources, { lifecycle }: AgentParts, logger: Logger): { close(): void } {
+function reloadOnChange(sources: ConfigSources, { lifecycle }: LocalParts, logger: Logger): { close(): void } {
   const failed = (error: unknown) =>
     logger.error({ error: messageOf(error) }, 'reload failed: the changed configuration is invalid; keeping the current one')
   return watchConfigFiles(sources.files ?? [], () => void Promise.resolve(lifecycle.reload()).catch(failed))

@@ -18,10 +18,10 @@ import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.
 import { hasOwnData, sharesStore } from './config/own-data.ts'
 import { readKeyFile } from './store/cluster-key.ts'
 import { watchOfflineRestore } from './http/access/restore.ts'
-import type { AgentParts } from './http/parts.ts'
 import { commitCountFileOf } from './store/commit-count.ts'
 import { Seal } from './store/seal.ts'
 import { isDamage } from './store/store-guard.ts'
+import type { ServerParts } from './http/parts.ts'
 
 /** Saves a backup. The archive contains the cluster key. */
 export function saveOffline(sources: ConfigSources): Promise<{ archive: Buffer; revision: number }> {
@@ -75,7 +75,7 @@ async function inPlaceOfDamaged(dataDir: string, restore: () => Promise<string[]
   }
 }
 
-async function withBackup<T>(config: AgentConfig, work: (backup: Backup, parts: AgentParts) => Promise<T>): Promise<T> {
+async function withBackup<T>(config: AgentConfig, work: (backup: Backup, parts: ServerParts) => Promise<T>): Promise<T> {
   if (config.join) throw new MeshError('invalid', 'a client agent has no data of the cluster; run this on a server')
   judgeConsulData(config.dataDir, 'server')
   const log = openAgentLog(config)

@@ -1,7 +1,7 @@
 /** Adds the webhook and the controllers to a server that runs in a pod. */
 import { readFileSync } from 'node:fs'
 import type { ServerExtension } from '../agent/agent.ts'
-import type { ServerParts } from '../agent/http/parts.ts'
+import type { PartitionParts } from '../agent/http/parts.ts'
 import { hostPort, type HostPort } from '../lib/net/address.ts'
 import { Closing } from '../lib/closing.ts'
 import { UserError } from '../lib/user-error.ts'
@@ -58,8 +58,8 @@ export function startControlPlane(cluster: Cluster, webhook: HostPort, closing: 
   const { agent, client, settings, pods, configMaps, namespaces } = cluster
   const scope = { cluster, parts: agent, closing }
   const names = [...new Set([defaultPartition, ...Object.values(settings.partitions)])]
-  const partsOf = (name: string) => agent.partitions!.get(name) as ServerParts | undefined
-  const create = async (name: string) => partsOf(name) ?? agent.partitions!.records.create(name, 'Kubernetes namespaces')
+  const partsOf = (name: string) => agent.partitions.get(name)
+  const create = async (name: string) => partsOf(name) ?? agent.partitions.records.create(name, 'Kubernetes namespaces')
   void new WorkQueue(scope, { name: 'partitions', needs: [], keys: () => names, reconcile: create })
   // Include partitions that no namespace maps to any more, so that their leftover tokens and config entries are deleted.
   followPartitions(scope, () =>
@@ -80,8 +80,8 @@ export function startControlPlane(cluster: Cluster, webhook: HostPort, closing: 
 }
 
 /** Runs the controllers of each partition while it exists. */
-function followPartitions({ cluster, closing }: Scope, wanted: () => ServerParts[]): void {
-  const running = new Map<ServerParts, Closing>()
+function followPartitions({ cluster, closing }: Scope, wanted: () => PartitionParts[]): void {
+  const running = new Map<PartitionParts, Closing>()
   const update = () => {
     const all = wanted()
     for (const [parts, own] of running) if (!all.includes(parts) && running.delete(parts)) void own.close()

@@ -6,7 +6,7 @@ import { compileRules } from '../../src/mesh/acl/compile-rules.ts'
 import { parseRules } from '../../src/mesh/acl/rules.ts'
 import { anonymousAccessorId, denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../src/mesh/acl/authorizer.ts'
 import type { Resolved, Resolver } from '../../src/agent/acl/resolver.ts'
-import type { AgentParts } from '../../src/agent/http/parts.ts'
+import type { ServerParts } from '../../src/agent/http/parts.ts'
 import { MeshError } from '../../src/lib/errors.ts'
 
 export const root = 'root'
@@ -14,13 +14,13 @@ export const root = 'root'
 export class TestTokens implements Resolver {
   readonly mode = 'enforce'
   readonly deniesByDefault = true
-  readonly #agent: Pick<AgentParts, 'kv' | 'tables'>
+  readonly #agent: Pick<ServerParts, 'kv' | 'tables'>
   readonly #tokens = new Map<string, Authorizer>([
     [root, managementAuthorizer],
     ['', denyAllAuthorizer],
   ])
 
-  constructor(agent: Pick<AgentParts, 'kv' | 'tables'>) {
+  constructor(agent: Pick<ServerParts, 'kv' | 'tables'>) {
     this.#agent = agent
   }
 
@@ -56,7 +56,7 @@ function keyOf(secretId: string): string {
 }
 
 /** Enables ACLs in an agent that was started without. */
-export function withTokens(agent: { parts: AgentParts }): TestTokens {
+export function withTokens(agent: { parts: ServerParts }): TestTokens {
   const tokens = new TestTokens(agent.parts)
   agent.parts.resolver = tokens
   return tokens

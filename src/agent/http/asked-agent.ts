@@ -1,8 +1,8 @@
 /** Helpers for results that depend on which agent the client sent its request to. Client agents relay such requests to a server. */
 import { askedNodeHeader } from './other-servers.ts'
-import type { Call } from './route.ts'
+import type { CommonCall } from './route.ts'
 
-type Asked = Pick<Call, 'origin' | 'agent' | 'header'>
+type Asked = Pick<CommonCall, 'origin' | 'agent' | 'header'>
 
 /** Returns the node of the agent that the client sent its request to. */
 export function askedNode({ origin, agent, header }: Asked): string {
@@ -17,7 +17,7 @@ export function nearNode(call: Asked, near: string): string {
 }
 
 /** Sorts by `?near=`. Network distances are not measured, so this only moves the items on that node to the front. */
-export function nearFirst<T>(call: Call, all: readonly T[], nodeOf: (each: T) => string): readonly T[] {
+export function nearFirst<T>(call: CommonCall, all: readonly T[], nodeOf: (each: T) => string): readonly T[] {
   const near = call.query.get('near')
   if (near === '') return all
   const node = nearNode(call, near).toLowerCase()

@@ -11,7 +11,9 @@ import type { Resolved } from '../acl/resolver.ts'
 import { actingAs } from '../lib/actor.ts'
 import { operationOf } from '../audit/operations.ts'
 import { reportAccess } from './access/report.ts'
-import type { Call, Route } from './route.ts'
+import { type Call, type RouteWith, type CommonCall, isAtServer } from './route.ts'
+import type { CommonParts } from './parts.ts'
+import type { Reply } from './reply.ts'
 
 /** Routes of frequent writes that change no audited data. They are full paths, not prefixes, so that a new route is audited by default. */
 const unaudited = new Set(
@@ -32,7 +34,11 @@ const unaudited = new Set(
   ].map(path => `/v1/${path}`),
 )
 
-export function handleAttributed(route: Route, call: Call, from: () => string): ReturnType<Route['handler']> {
+export function handleAttributed<Parts extends CommonParts>(
+  route: RouteWith<Parts>,
+  call: Call<Parts>,
+  from: () => string,
+): Reply | Promise<Reply> {
   if (route.method === 'GET' || unaudited.has(route.path)) return route.handler(call)
   const request = `${route.method} ${route.path}`
   // A login uses its own credential instead of a token, and its handler records that credential.
@@ -43,19 +49,19 @@ export function handleAttributed(route: Route, call: Call, from: () => string): 
   const origin = { claimedUser: claimedUserOf(call), claimedFile, claimedLifetime, from: from(), request }
   return actingAs({ operation: operationOf(request), token, isServiceOwner, ...origin, changes: [] }, async () => {
     const reply = await route.handler(call)
-    const report = await reportAccess(call)
+    const report = isAtServer(call) && (await reportAccess(call))
     return report ? { ...reply, headers: { ...reply.headers, ...accessHeaders(report) } } : reply
   })
 }
 
 /** Replaces spaces and punctuation, so that the claim cannot pass for another part of a printed record. */
-function claimedUserOf(call: Call): string | undefined {
+function claimedUserOf(call: CommonCall): string | undefined {
   const name = unescape(call.header(claimedUserHeader) ?? '')
   return name.slice(0, 64).replaceAll(/[^\p{L}\p{N}_.@\\$-]/gu, '?') || undefined
 }
 
 /** Resolves the token for the audit log. A valid token is recorded even while ACLs are off, because enabling them requires one. */
-function tokenOf(call: Call): Resolved | undefined {
+function tokenOf(call: CommonCall): Resolved | undefined {
   const { resolver } = call.agent
   try {
     const resolved = resolver.resolve(call.token)

@@ -5,7 +5,7 @@
 import { parseDuration } from '../../lib/duration.ts'
 import type { Reading } from '../catalog/tables/tables.ts'
 import { badRequest } from './errors.ts'
-import type { Call } from './route.ts'
+import type { Call, CommonCall } from './route.ts'
 
 export interface WaitParams {
   /** The client's `?index=`; 0 means that the read does not block. */
@@ -13,7 +13,7 @@ export interface WaitParams {
   waitMs: number
 }
 
-export function waitParams({ query, waits }: Pick<Call, 'query' | 'waits'>): WaitParams {
+export function waitParams({ query, waits }: Pick<CommonCall, 'query' | 'waits'>): WaitParams {
   const wait = query.get('wait')
   const ms = wait === '' ? 0 : parseDuration(wait)
   if (ms === undefined) throw badRequest('Invalid wait time')
@@ -39,7 +39,7 @@ export interface BlockOptions {
 }
 
 /** Reads at once if the client's index is outdated or missing; otherwise waits for a newer result. */
-export async function blockingRead<T>(call: Call, read: () => Reading<T>, options: BlockOptions = {}): Promise<Reading<T>> {
+export async function blockingRead<T>(call: CommonCall, read: () => Reading<T>, options: BlockOptions = {}): Promise<Reading<T>> {
   const { index, waitMs } = waitParams(call)
   const { kind, ignoreUnchanged } = options
   const whole = kind === undefined ? read : () => withIndexOfKind(read(), call.agent.tables.latest(kind))
@@ -61,7 +61,7 @@ function withIndexOfKind<T>(reading: Reading<T>, latest: number): Reading<T> {
 
 /** Repeats the read at every change of its topics, until `done` returns true or the wait time is over. */
 export async function blockUntil<T>(
-  call: Call,
+  call: CommonCall,
   read: () => Reading<T>,
   done: (reading: Reading<T>) => boolean,
   waitMs: number,
@@ -84,14 +84,14 @@ export async function blockUntil<T>(
 }
 
 /** Adds the topics of the token's permissions, because a change of them can change the result. */
-function withTokenTopics<T>({ caller, agent }: Call, reading: Reading<T>): Reading<T> {
+function withTokenTopics<T>({ caller, agent }: CommonCall, reading: Reading<T>): Reading<T> {
   const { topics } = caller
   if (topics.length === 0) return reading
   return { ...reading, index: Math.max(reading.index, agent.tables.indexOf(topics)), topics: [...reading.topics, ...topics] }
 }
 
 /** Parses `?hash=` and `?wait=` for GET /v1/agent/service/:id. */
-export function hashParams({ query, waits }: Pick<Call, 'query' | 'waits'>): { hash: string; waitMs: number } {
+export function hashParams({ query, waits }: Pick<CommonCall, 'query' | 'waits'>): { hash: string; waitMs: number } {
   const wait = query.get('wait')
   const ms = wait === '' ? 0 : parseDuration(wait)
   if (ms === undefined) throw badRequest('Invalid wait time')

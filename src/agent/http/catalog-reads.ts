@@ -1,11 +1,11 @@
 /** Shared by the catalog and health endpoints: response headers of a read, and filters by tag and node metadata. */
 import type { Reading } from '../catalog/tables/tables.ts'
 import { metaHeaders } from './reply.ts'
-import type { Call } from './route.ts'
+import type { CommonCall } from './route.ts'
 
 /** Headers of endpoints that report their consistency mode. */
 export function readHeaders(
-  call: Call,
+  call: CommonCall,
   reading: Pick<Reading<unknown>, 'index'>,
   options: { cacheable?: boolean } = {},
 ): Record<string, string> {

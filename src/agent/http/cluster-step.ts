@@ -19,16 +19,17 @@ import { registerServicePermissions } from './endpoints/catalog/registration-per
 import { badRequest } from './errors.ts'
 import { registrantOf } from './registrant.ts'
 import { json } from './reply.ts'
-import type { Call, Route } from './route.ts'
+import { type Call, type Route, type LocalCall, type RouteOptions, type CommonCall, isAtServer, route } from './route.ts'
+import type { CommonParts } from './parts.ts'
 
 export interface ClusterStep<Input, Output> {
-  run(call: Call, input: Input): Promise<Output>
+  run(call: LocalCall, input: Input): Promise<Output>
   /** The route at which a server runs the step for client agents. */
   route: Route
 }
 
 export function clusterStep<Input extends object, Output>(
-  { name, ...described }: { name: string } & Pick<Route, 'what' | 'needs'>,
+  { name, ...described }: { name: string } & Pick<RouteOptions<CommonParts>, 'what' | 'needs'>,
   schema: z.ZodType<Input>,
   step: (call: Call, input: Input) => Promise<Output>,
 ): ClusterStep<Input, Output> {
@@ -43,22 +44,21 @@ export function clusterStep<Input extends object, Output>(
       throw error instanceof MeshError && error.code === 'invalid' ? badRequest(error.message) : error
     })
   }
-  const handler = async (call: Call) => {
+  const handler = async (call: CommonCall) => {
     // Client agents do not relay this route, so nobody can skip the checks on the host.
-    if (call.origin.kind !== 'node') throw badRequest('only client agents use this route')
+    if (call.origin.kind !== 'node' || !isAtServer(call)) throw badRequest('only client agents use this route')
     const { data } = schema.safeParse(tryParseJson(call.body.toString()))
     if (data === undefined) throw badRequest('Request decode failed: upgrade the client agent and its servers to the same release')
     return json(await runHere(call, data))
   }
   return {
-    run: (call, input) =>
-      call.agent.askServer ? (call.agent.askServer(path, call.token, input) as Promise<Output>) : runHere(call, input),
-    route: { ...described, method: 'PUT', path, body: 'bytes', agentLocal: true, handler },
+    run: (call, input) => (isAtServer(call) ? runHere(call, input) : (call.agent.askServer!(path, call.token, input) as Promise<Output>)),
+    route: route('PUT', path, { ...described, scope: 'partition', body: 'bytes', agentLocal: true, handler }),
   }
 }
 
 /** Demands what a registration of the service needs at this agent. From another host that includes `node:write`, as in remote-registration.ts. */
-export function demandRegistration(call: Call, name: string): void {
+export function demandRegistration(call: LocalCall, name: string): void {
   const { localAgent, config } = call.agent
   const definition = definitionOf(name, ProxyConfig.parse({ localServicePort: 1 }))
   call.caller.demandAll(registerServicePermissions(definition, localAgent, config.nodeName))

@@ -16,9 +16,18 @@ import { isRelayed, refusalOfOrigin } from './guard.ts'
 import type { ChangeableLimits } from './limits.ts'
 import { demandNeeds } from './needs.ts'
 import { fromHeader, notLeading } from './other-servers.ts'
-import { choosePartition, hasJsonBody, mayMove, namedInBody, namedInUrl, type Asking } from './partition-choice.ts'
+import {
+  chooseCluster,
+  choosePartition,
+  hasJsonBody,
+  mayMove,
+  namedInBody,
+  namedInUrl,
+  type Asking,
+  type Choice,
+} from './partition-choice.ts'
 import { withPartition } from './partition-members.ts'
-import type { AgentParts } from './parts.ts'
+import { type LocalParts, isServer, type CommonParts, type PartitionParts, type ServerParts } from './parts.ts'
 import type { Reply } from './reply.ts'
 import { readBody } from './request-body.ts'
 import { Ending, headerOf, RequestCall } from './request-call.ts'
@@ -32,7 +41,7 @@ import {
   refuseNamespace,
   tokenOf,
 } from './request.ts'
-import type { Call, Route } from './route.ts'
+import { type Call, type Route, type RouteWith, isLocalRoute, isPartitionRoute } from './route.ts'
 import { guardedReply } from './while-allowed.ts'
 
 export interface DispatchConfig {
@@ -69,7 +78,7 @@ interface Received {
 }
 
 export class Dispatcher {
-  readonly #agent: AgentParts
+  readonly #agent: LocalParts
   readonly #config: DispatchConfig
   readonly #limits: ChangeableLimits
   readonly #waits: Call['waits']
@@ -79,19 +88,19 @@ export class Dispatcher {
   readonly #running = new Set<Ending>()
   #isClosing = false
 
-  constructor(options: { agent: AgentParts; config: DispatchConfig; limits: ChangeableLimits; waits: Call['waits'] }) {
+  constructor(options: { agent: LocalParts; config: DispatchConfig; limits: ChangeableLimits; waits: Call['waits'] }) {
     this.#agent = options.agent
     this.#config = options.config
     this.#limits = options.limits
     this.#waits = options.waits
-    if (options.agent.others) this.#freshness = new Freshness(options.agent)
+    if (isServer(options.agent) && options.agent.others) this.#freshness = new Freshness(options.agent)
   }
 
   async handle(route: Route, request: IncomingMessage, response: ServerResponse, query: Query, routed: Routed): Promise<Reply> {
     refuseNamespace(query, request.headers)
-    const { resolver, tables, servers } = this.#agent
+    const { resolver, tables } = this.#agent
     // A request is forwarded only once, so a server that is not the leader refuses a forwarded one.
-    if (route.atLeader && routed.origin.kind === 'server' && !servers.isLeading) return notLeading()
+    if (route.atLeader && routed.origin.kind === 'server' && isServer(this.#agent) && !this.#agent.servers.isLeading) return notLeading()
     const refusal = resolver.deniesByDefault ? undefined : refusalOfOrigin(route, routed.origin, request.headers)
     if (refusal !== undefined) {
       // Close the connection, because the request body is left unread.
@@ -119,14 +128,31 @@ export class Dispatcher {
     const received = { request, response, query, routed, read }
     const body = hasJsonBody(route) && mayMove(this.#agent, asking) ? await readBody(request, route, this.#limits) : undefined
     const named = body && namedInBody(route, body, asking.named, this.#agent.config.partition)
-    return this.#answer(named ? { ...asking, named } : asking, received, body)
+    return this.#dispatch(named ? { ...asking, named } : asking, received, body)
   }
 
-  /** `body` is given if it was read already. */
-  async #answer(asking: Asking, received: Received, body: Buffer | undefined): Promise<Reply> {
-    const { route, token } = asking
+  /** Selects the parts that the handler gets. `body` is given if it was read already. */
+  #dispatch(asking: Asking, received: Received, body: Buffer | undefined): Promise<Reply> {
+    const [{ route }, agent] = [asking, this.#agent]
+    const answer = <Parts extends CommonParts>(served: RouteWith<Parts>, choice: Choice<Parts>) =>
+      this.#answer(served, choice, { asking, received, body })
+    if (isLocalRoute(route))
+      return isPartitionRoute(route)
+        ? answer<CommonParts>(route, choosePartition(agent, asking))
+        : answer<LocalParts>(route, chooseCluster(agent, asking))
+    if (!isServer(agent)) throw new Error(`a client agent must relay ${route.method} ${route.path}`)
+    return isPartitionRoute(route)
+      ? answer<PartitionParts>(route, choosePartition(agent, asking))
+      : answer<ServerParts>(route, chooseCluster(agent, asking))
+  }
+
+  async #answer<Parts extends CommonParts>(
+    route: RouteWith<Parts>,
+    { agent, partition }: Choice<Parts>,
+    { asking, received, body }: { asking: Asking; received: Received; body: Buffer | undefined },
+  ): Promise<Reply> {
+    const { token } = asking
     const { request, response, query, routed, read } = received
-    const { agent, partition } = choosePartition(this.#agent, asking)
     const from = routed.params['proxy'] ?? clientOf(request, routed.origin)
     // The forwarding server has already checked these permissions and recorded the missing ones.
     const isRecorded = routed.origin.kind === 'server' && route.needs.kind === 'permissions'
@@ -161,7 +187,7 @@ export class Dispatcher {
       if (route.body === 'upload') call.upload = request.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>
       else if (route.method !== 'GET') call.body = body ?? (await readBody(request, route, this.#limits))
       const named = body === undefined && hasJsonBody(route) ? namedInBody(route, call.body, asking.named, partition) : undefined
-      if (named !== undefined && named !== partition) return await this.#answer({ ...asking, named }, received, call.body)
+      if (named !== undefined && named !== partition) return await this.#dispatch({ ...asking, named }, received, call.body)
       if (call.body.length > 0) demandNeeds(route, call, caller)
       // Refuse invalid read options even if the handler does not use them.
       read()
@@ -216,13 +242,14 @@ export class Dispatcher {
  * Returns the agent parts of a partition, with tables filtered to what the caller may read. The agent's own parts are inherited through a
  * prototype, which is faster than a copy.
  */
-function agentFor(parts: AgentParts, partition: string, caller: Caller): Call['agent'] {
+function agentFor<Parts extends CommonParts>(parts: Parts, partition: string, caller: Caller): Call<Parts>['agent'] {
   const { tables, config } = parts
   // The parts of non-default partitions are copied instead: one prototype per partition would create one V8 hidden class per partition,
   // which slows every handler.
-  const agent = (config.partition === defaultPartition || !parts.partitions ? Object.create(parts) : { ...parts }) as { tables: ReadTables }
+  const agent: Omit<Parts, 'tables'> & { tables: ReadTables } =
+    config.partition === defaultPartition || !parts.partitions ? Object.create(parts) : { ...parts }
   agent.tables = partition === config.partition ? new VisibleTables(tables, caller) : new ExportedTables(tables, partition, caller)
-  return agent as Call['agent']
+  return agent
 }
 
 /** Describes the client for logs and reports. */

@@ -11,7 +11,7 @@ import type { Servers } from '../servers/servers.ts'
 import { noLeader } from './other-servers.ts'
 import type { Reply } from './reply.ts'
 import type { ReadOptions } from './request.ts'
-import type { Route } from './route.ts'
+import type { RouteInfo } from './route.ts'
 
 const beatMs = 1000
 /** Lag up to this value is normal, because an idle server polls the store only once a second. */
@@ -44,7 +44,7 @@ export class Freshness {
    * Waits until this server has caught up with the store. Call it before authorizing the request, whose token may be new. Throws `noLeader`
    * while the store does not answer.
    */
-  async before(route: Route, read: ReadOptions): Promise<void> {
+  async before(route: RouteInfo, read: ReadOptions): Promise<void> {
     if (!this.#needsAll(route, read)) return
     if (this.#isCutOff) throw this.#cutOff()
     const caughtUp = this.#tables.catchUp()
@@ -56,7 +56,7 @@ export class Freshness {
   }
 
   /** Aborts `wait` with `noLeader` as soon as this server is cut off from the store, if the request needs up-to-date data. */
-  watch(route: Route, read: ReadOptions, wait: { abort(reason: unknown): void }): { close(): void } {
+  watch(route: RouteInfo, read: ReadOptions, wait: { abort(reason: unknown): void }): { close(): void } {
     const end = (error: MeshError) => wait.abort(error)
     if (route.method === 'GET' && this.#needsAll(route, read)) this.#waiting.add(end)
     return { close: () => void this.#waiting.delete(end) }
@@ -93,7 +93,7 @@ export class Freshness {
     return this.#tables.lagMs >= cutOffMs && nowMs - this.#wokeAtMs >= cutOffMs
   }
 
-  #needsAll({ method, agentLocal, atLeader, mayLag }: Route, { maxAgeMs }: ReadOptions): boolean {
+  #needsAll({ method, agentLocal, atLeader, mayLag }: RouteInfo, { maxAgeMs }: ReadOptions): boolean {
     if (agentLocal || mayLag || (atLeader && !this.#servers.isLeading)) return false
     return method !== 'GET' || maxAgeMs === 0 || this.#tables.lagMs > maxAgeMs
   }

@@ -12,9 +12,9 @@ import { OpenSockets } from '../lib/open-sockets.ts'
 import { ConnectionCounter } from './guard.ts'
 import { createHttpsServer, refuse, type ListenerSecurity } from './https-server.ts'
 import { type ChangeableLimits, httpLimits, proxyConnections } from './limits.ts'
-import type { AgentParts } from './parts.ts'
 import { continuesUpload } from './slow-uploads.ts'
 import { listenWithAccess, type SocketAccess } from './socket-access.ts'
+import type { LocalParts } from './parts.ts'
 
 export type HttpAddress = { host: string; port: number } | { socketPath: string; access?: SocketAccess | undefined }
 
@@ -27,7 +27,7 @@ export interface HttpsListener {
 const tooManyConnections = 'Your IP is issuing too many concurrent connections, please rate limit your calls\n'
 
 export class HttpListeners {
-  readonly #agent: AgentParts
+  readonly #agent: LocalParts
   readonly #limits: ChangeableLimits
   readonly #logger: Logger
   readonly #serve: RequestListener
@@ -39,7 +39,7 @@ export class HttpListeners {
   readonly #accepting: Server
   #isClosing = false
 
-  constructor(options: { agent: AgentParts; limits: ChangeableLimits; logger: Logger }, serve: RequestListener) {
+  constructor(options: { agent: LocalParts; limits: ChangeableLimits; logger: Logger }, serve: RequestListener) {
     this.#agent = options.agent
     this.#limits = options.limits
     this.#logger = options.logger

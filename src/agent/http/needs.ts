@@ -6,13 +6,17 @@ import { MeshError } from '../../lib/errors.ts'
 import type { Access, Resource } from '../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../mesh/acl/permission.ts'
 import type { Caller } from './caller.ts'
-import type { Call, Route } from './route.ts'
+import type { Call, RouteOptions } from './route.ts'
+import type { CommonParts } from './parts.ts'
 
 /** The parts of a request that are known before its body is read. */
-export type Asked = Pick<Call, 'agent' | 'unfiltered' | 'query' | 'rest' | 'params' | 'origin' | 'header'>
+export type Asked<Parts extends CommonParts = CommonParts> = Pick<
+  Call<Parts>,
+  'agent' | 'unfiltered' | 'query' | 'rest' | 'params' | 'origin' | 'header'
+>
 
-export type Needs =
-  | { kind: 'permissions'; of: (asked: Asked, caller: Caller) => readonly Permission[] }
+export type Needs<Parts extends CommonParts = CommonParts> =
+  | { kind: 'permissions'; of: PermissionsOf<Parts> }
   /** No permission is checked: the response is built from ACL-filtered tables, so it holds only what the token may read. */
   | { kind: 'filtered' }
   /** The permissions depend on the body, so the handler must check them itself. */
@@ -20,14 +24,22 @@ export type Needs =
   | { kind: 'nothing'; why: string }
 
 /** Returns the resource name for a permission. Undefined if the request names nothing that exists; the handler must then refuse it. */
-type NameOf = (asked: Asked) => string | undefined
+type NameOf<Parts extends CommonParts = CommonParts> = (asked: Asked<Parts>) => string | undefined
+type PermissionsOf<Parts extends CommonParts> = (asked: Asked<Parts>, caller: Caller) => readonly Permission[]
 
 export const filtered: Needs = { kind: 'filtered' }
 export const needsNothing = (why: string): Needs => ({ kind: 'nothing', why })
 export const handlerDemands = (what: string): Needs => ({ kind: 'handler', what })
-export const permissions = (of: (asked: Asked, caller: Caller) => readonly Permission[]): Needs => ({ kind: 'permissions', of })
+export const permissions = <Parts extends CommonParts = CommonParts>(of: PermissionsOf<Parts>): Needs<Parts> => ({
+  kind: 'permissions',
+  of,
+})
 
-export function permission(resource: Resource, access: Access, nameOf?: NameOf): Needs {
+export function permission<Parts extends CommonParts = CommonParts>(
+  resource: Resource,
+  access: Access,
+  nameOf?: NameOf<Parts>,
+): Needs<Parts> {
   if (nameOf === undefined) return permissions(() => [{ resource, access }])
   return permissions(asked => {
     const name = nameOf(asked)
@@ -40,7 +52,11 @@ export const named: NameOf = asked => asked.rest || undefined
 export const ownNode: NameOf = asked => asked.agent.config.nodeName
 
 /** Throws if the token is not known or lacks a permission that the route needs. */
-export function demandNeeds(route: Pick<Route, 'needs' | 'withoutServer' | 'onRefused'>, asked: Asked, caller: Caller): void {
+export function demandNeeds<Parts extends CommonParts>(
+  route: Pick<RouteOptions<Parts>, 'needs' | 'withoutServer' | 'onRefused'>,
+  asked: Asked<Parts>,
+  caller: Caller,
+): void {
   const { needs, withoutServer } = route
   if (needs.kind === 'nothing') return
   try {

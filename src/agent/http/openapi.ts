@@ -3,7 +3,7 @@ import { wireSchema } from '../../lib/text/wire-schema.ts'
 import { parameters, type ParameterName } from './parameters.ts'
 import { consulVersion } from './parts.ts'
 import { json } from './reply.ts'
-import type { Route } from './route.ts'
+import { type Route, route } from './route.ts'
 import { needsNothing } from './needs.ts'
 
 const plainText = { 'text/plain': { schema: { type: 'string' } } }
@@ -84,12 +84,10 @@ function bodyOf(body: NonNullable<Route['body']>): unknown {
 /** The route that serves the document. */
 export function openApiRoute(others: () => readonly Route[]): Route {
   let document: unknown
-  return {
-    method: 'GET',
-    path: '/v1/isthmus/openapi.json',
+  return route('GET', '/v1/isthmus/openapi.json', {
     needs: needsNothing('the documentation of this API'),
     what: 'returns this API as an OpenAPI document',
     handler: () => json((document ??= openApi(others()))),
     agentLocal: true,
-  }
+  })
 }

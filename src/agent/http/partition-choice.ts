@@ -13,8 +13,8 @@ import type { Resolved } from '../acl/resolver.ts'
 import { beingDeleted, missingPartition } from '../catalog/partition-records.ts'
 import { badRequest } from './errors.ts'
 import type { Origin } from '../../lib/net/origin.ts'
-import type { AgentParts } from './parts.ts'
-import type { Call, Route } from './route.ts'
+import type { CommonParts, PartitionParts, PartitionList } from './parts.ts'
+import type { Route, RouteInfo, CommonCall } from './route.ts'
 import { destinationPartitionOf } from './endpoints/connect/intention-request.ts'
 import { parseJson } from './json.ts'
 import { partitionIn, twoPartitions } from './partition-members.ts'
@@ -33,9 +33,9 @@ export interface Asking {
   from: () => string
 }
 
-export interface Choice {
+export interface Choice<Parts> {
   /** The agent parts that serve the request and authorize its token. */
-  agent: AgentParts
+  agent: Parts
   /** The partition whose records the response holds. It differs from the partition of `agent` when exported services are read. */
   partition: string
 }
@@ -45,7 +45,7 @@ export function namedInUrl(route: Route, query: Query, headers: IncomingHttpHead
   return (isOfIntentions(route) && destinationPartitionOf(query, undefined)) || askedPartition(query, headers)
 }
 
-export function hasJsonBody({ body }: Route): boolean {
+export function hasJsonBody({ body }: RouteInfo): boolean {
   return typeof body === 'object'
 }
 
@@ -53,7 +53,7 @@ export function hasJsonBody({ body }: Route): boolean {
  * Returns the partition that the body names, if any. A body that cannot be parsed is left to the handler. `chosen` is the partition that
  * applies if the body names none.
  */
-export function namedInBody(route: Route, body: Buffer, inUrl: string, chosen: string): string | undefined {
+export function namedInBody(route: RouteInfo, body: Buffer, inUrl: string, chosen: string): string | undefined {
   // Parse only a body that may have a Partition key, which JSON can also spell with \u escapes.
   const parsed = /partition|\\u00[4-7]/i.test(body.toString('latin1')) ? parseJson(body) : undefined
   if (!parsed?.ok) return undefined
@@ -65,33 +65,32 @@ export function namedInBody(route: Route, body: Buffer, inUrl: string, chosen: s
   return named
 }
 
-function isOfIntentions({ path }: Route): boolean {
+function isOfIntentions({ path }: RouteInfo): boolean {
   return path.startsWith('/v1/connect/intentions')
 }
 
-/** Chooses the partition for a request, or throws if the token may not use it. `cluster` holds the agent's own parts. */
-export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
+/** Chooses the agent's own parts for a cluster-wide route, or throws if the token belongs to a non-default partition. */
+export function chooseCluster<Parts extends CommonParts>(cluster: Parts, asking: Asking): Choice<Parts> {
+  const { route } = asking
+  const own = { agent: cluster, partition: cluster.config.partition }
+  if (!partitionsToChooseFrom(cluster, asking) || route.scope === 'own') return own
+  const token = resolvedToken(cluster, asking.token)
+  const home = token?.partition ?? defaultPartition
+  if (!token || cluster.resolver.mode !== 'enforce' || home === defaultPartition || route.needs.kind === 'nothing') return own
+  if (isOfOwnNode(route)) throw notHere(home, cluster)
+  logRefusal(cluster, asking, token)
+  throw ofCluster(token)
+}
+
+/** Chooses the partition for a route with a scope, or throws if the token may not use it. `cluster` holds the agent's own parts. */
+export function choosePartition<Parts extends CommonParts>(cluster: Parts, asking: Asking): Choice<Parts | PartitionParts> {
   const { route, named, origin, rest } = asking
   const own = { agent: cluster, partition: cluster.config.partition }
-  const problem = named === '' ? undefined : partitionNameProblem(named)
-  if (problem !== undefined) throw badRequest(problem)
-  const { partitions } = cluster
-  if (named !== '' && named !== own.partition && isOfOwnNode(route)) throw notHere(named, cluster)
-  if (!partitions || (named === '' && partitions.isEmpty)) return own
+  const partitions = partitionsToChooseFrom(cluster, asking)
+  if (!partitions) return own
   const token = resolvedToken(cluster, asking.token)
   const home = token?.partition ?? defaultPartition
   const isEnforced = cluster.resolver.mode === 'enforce'
-  const logRefusal = (asked?: string) => {
-    const request = `${route.method} ${route.path}`
-    partitions.get(home)?.acl.denials.noteOutside({ accessorId: token!.accessorId, from: asking.from(), request }, asked)
-  }
-  if (route.scope === undefined) {
-    if (!isEnforced || home === defaultPartition || route.needs.kind === 'nothing') return own
-    if (isOfOwnNode(route)) throw notHere(home, cluster)
-    logRefusal()
-    throw ofCluster(token!)
-  }
-  if (route.scope === 'own') return own
   const ofNode = origin.kind === 'node' ? origin.partition : defaultPartition
   const partition = route.scope === 'token' ? home : named || (home === defaultPartition ? ofNode : home)
   const agent = partitions.get(partition)
@@ -103,7 +102,7 @@ export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
     const atHome = partitions.get(home)
     if (readsExports && atHome && !(mayEnter && !atHome.tables.foreign(partition).exports(rest).value)) return { agent: atHome, partition }
     if (!mayEnter) {
-      logRefusal(partition)
+      logRefusal(cluster, asking, token, partition)
       throw noRights(token, partition)
     }
   }
@@ -115,8 +114,21 @@ export function choosePartition(cluster: AgentParts, asking: Asking): Choice {
   return { agent, partition }
 }
 
+/** Validates the partition that the request names. Returns undefined if only the agent's own partition can serve the request. */
+function partitionsToChooseFrom(cluster: CommonParts, { route, named }: Asking): PartitionList | undefined {
+  const problem = named === '' ? undefined : partitionNameProblem(named)
+  if (problem !== undefined) throw badRequest(problem)
+  if (named !== '' && named !== cluster.config.partition && isOfOwnNode(route)) throw notHere(named, cluster)
+  return named === '' && cluster.partitions?.isEmpty ? undefined : cluster.partitions
+}
+
+function logRefusal({ partitions }: CommonParts, { route, from }: Asking, token: Resolved, asked?: string): void {
+  const refused = { accessorId: token.accessorId, from: from(), request: `${route.method} ${route.path}` }
+  partitions?.get(token.partition ?? defaultPartition)?.acl.denials.noteOutside(refused, asked)
+}
+
 /** Whether the token of a request has any rights in a partition. True for all while ACLs are not enforced. */
-export function mayEnter({ agent: { resolver }, token }: Pick<Call, 'agent' | 'token'>, partition: string): boolean {
+export function mayEnter({ agent: { resolver }, token }: Pick<CommonCall, 'agent' | 'token'>, partition: string): boolean {
   if (resolver.mode !== 'enforce') return true
   const resolved = resolver.resolve(token)
   if (resolved instanceof MeshError) return false
@@ -127,12 +139,12 @@ export function mayEnter({ agent: { resolver }, token }: Pick<Call, 'agent' | 't
  * Whether the body must be read before authorization, because it may name the partition. This matters only for a token of the default
  * partition: no other token can have rights in the partition that the body names and none in its own.
  */
-export function mayMove(cluster: AgentParts, { named, token }: Asking): boolean {
+export function mayMove(cluster: CommonParts, { named, token }: Asking): boolean {
   return named === '' && cluster.partitions?.isEmpty === false && resolvedToken(cluster, token)?.reaches !== undefined
 }
 
 /** Undefined while ACLs are off, and for a token that is refused. */
-function resolvedToken({ resolver }: AgentParts, token: () => string): Resolved | undefined {
+function resolvedToken({ resolver }: CommonParts, token: () => string): Resolved | undefined {
   if (resolver.mode === 'off') return undefined
   try {
     const resolved = resolver.resolve(token())
@@ -143,7 +155,7 @@ function resolvedToken({ resolver }: AgentParts, token: () => string): Resolved 
   }
 }
 
-function mayRead({ resolver }: AgentParts, token: string, service: string): boolean {
+function mayRead({ resolver }: CommonParts, token: string, service: string): boolean {
   const resolved = resolver.resolve(token)
   return !(resolved instanceof MeshError) && resolved.authorizer.allows('service', 'read', service)
 }
@@ -153,7 +165,7 @@ function isOfOwnNode({ path }: Route): boolean {
   return /^\/v1\/agent\/(?:service|check|health|maintenance)/.test(path) || path === hostSidecarsPath
 }
 
-function notHere(partition: string, { config }: AgentParts): MeshError {
+function notHere(partition: string, { config }: CommonParts): MeshError {
   return badRequest(
     `this agent is in the partition ${config.partition}; the services of ${partition} run at its own client agents, or on a node of their own: give sidecar, gateway or run this server as --http-addr, and a gateway on this host also --node NAME`,
   )

@@ -80,11 +80,53 @@ export interface Lifecycle {
   leave(options?: { mayReturn: boolean }): void
 }
 
-export interface AgentParts {
+/** The parts that servers, client agents and admin partitions all have. */
+export interface CommonParts {
   config: AgentFacts
   tables: Tables
-  catalog: Catalog
   proxyNodes: ProxyNodes
+  coordinates: Coordinates
+  /** Resolves a token's secret to what it may do. */
+  resolver: Resolver
+  acl: Omit<AgentAccess, 'setAgentToken'>
+  /** The agent's default token, used for requests without one; empty if it has none. */
+  defaultToken: () => string
+  /** Absent in a non-default partition, because a server's own node is in the default one. */
+  localAgent?: LocalAgent
+  /** Only on servers. */
+  servers?: Servers
+  /** Only on servers. */
+  partitions?: PartitionList
+  /** Set if there may be other servers. */
+  others?: OtherServers
+}
+
+/** The parts that every agent has for its own host. A client agent has no others, and relays the requests that need them. */
+export interface LocalParts extends CommonParts {
+  acl: AgentAccess
+  localAgent: LocalAgent
+  managed: ManagedServices
+  notifier: { readonly failures: HookFailure[]; test(): Promise<HookFailure[]> }
+  metrics: Registry
+  logs: LogTap
+  lifecycle: Lifecycle
+  /** The token of the agent's DNS server; empty if it has none. */
+  dnsToken: () => string
+  /** The `Config` of proxy-defaults, which everybody may read. Never fails: without a server, it is what was last known. */
+  centralConfig(token: string): Promise<Readonly<Record<string, unknown>> | undefined>
+  /** Serves the API on a connection in memory. It is set once the HTTP server runs. */
+  serveApi?: ServeApi
+  /** Only on a client agent: sends a PUT to a server, and returns its JSON. */
+  askServer?: (path: string, token: string, body: object) => Promise<unknown>
+  /** Why the store of a client agent cannot write. Servers report theirs in the traffic summary. */
+  storeProblem?: () => string | undefined
+}
+
+/** The parts that a server has for each admin partition. */
+export interface PartitionParts extends CommonParts {
+  acl: PartitionAccess
+  partitions: PartitionList
+  catalog: Catalog
   lostProxies: LostProxies
   holders: Holders
   observations: Observations
@@ -96,49 +138,30 @@ export interface AgentParts {
   sessions: Sessions
   transactions: Transactions
   queries: Queries
-  backup: Backup
   audit: AuditLog
   events: UserEvents
-  coordinates: Coordinates
-  autopilot: Autopilot
-  localAgent: LocalAgent
-  managed: ManagedServices
-  notifier: { readonly failures: HookFailure[]; test(): Promise<HookFailure[]> }
-  /** Only on a client agent: sends a PUT to a server, and returns its JSON. */
-  askServer?: (path: string, token: string, body: object) => Promise<unknown>
-  /** Serves the API on a connection in memory. It is set once the HTTP server runs. */
-  serveApi?: ServeApi
   ca: CertificateAuthority
   peerings: Peerings
   snapshots: Snapshots
   traffic: Traffic
-  metrics: Registry
-  logs: LogTap
-  lifecycle: Lifecycle
-  /** Resolves a token's secret to what it may do. */
-  resolver: Resolver
-  /** On a server this is `AccessControl`, which also has the cluster's tokens, policies, roles and auth methods. */
-  acl: AgentAccess
   /** Join tokens, and the port for agents of other hosts. */
   nodes: NodeAccess
   roster: Roster
   servers: Servers
-  /** Only on servers. */
-  partitions?: PartitionList
-  /** Set if there may be other servers. */
-  others?: OtherServers
-  /** The agent's default token, used for requests without one; empty if it has none. */
-  defaultToken: () => string
-  /** The token of the agent's DNS server; empty if it has none. */
-  dnsToken: () => string
-  /** The `Config` of proxy-defaults, which everybody may read. Never fails: without a server, it is what was last known. */
-  centralConfig(token: string): Promise<Readonly<Record<string, unknown>> | undefined>
-  /** Why the store of a client agent cannot write. Servers report theirs in the traffic summary. */
-  storeProblem?: () => string | undefined
 }
 
-export interface ServerParts extends AgentParts {
+/** The parts of a server, which is also the default partition. */
+export interface ServerParts extends LocalParts, PartitionParts {
   acl: AccessControl
+  localAgent: LocalAgent
+  partitions: PartitionList
+  servers: Servers
+  backup: Backup
+  autopilot: Autopilot
+}
+
+export function isServer(parts: LocalParts): parts is ServerParts {
+  return parts.config.isServer
 }
 
 export interface PartitionList {
@@ -146,38 +169,10 @@ export interface PartitionList {
   /** True if only the default partition exists. */
   readonly isEmpty: boolean
   /** Returns the parts of a partition, not filtered by ACLs. Undefined if the partition does not exist. */
-  get(name: string): AgentParts | undefined
+  get(name: string): PartitionParts | undefined
   /** Returns all partitions except the default one. */
   all(): Iterable<{ parts: PartitionParts }>
 }
-
-/** The parts of a non-default partition. Cluster-wide routes never get them. */
-export type PartitionParts = Omit<
-  AgentParts,
-  'backup' | 'autopilot' | 'localAgent' | 'managed' | 'notifier' | 'metrics' | 'logs' | 'lifecycle' | 'centralConfig' | 'dnsToken' | 'acl'
-> & { acl: PartitionAccess }
-
-/** The parts needed by the routes that a client agent serves itself, without relaying to a server. */
-export type LocalParts = Pick<
-  AgentParts,
-  | 'config'
-  | 'tables'
-  | 'localAgent'
-  | 'managed'
-  | 'notifier'
-  | 'askServer'
-  | 'proxyNodes'
-  | 'coordinates'
-  | 'metrics'
-  | 'logs'
-  | 'lifecycle'
-  | 'resolver'
-  | 'acl'
-  | 'defaultToken'
-  | 'dnsToken'
-  | 'centralConfig'
-  | 'storeProblem'
->
 
 /** The Consul version that the API is compatible with; clients adapt to it. */
 export const consulVersion = '1.16.4'

@@ -7,7 +7,7 @@ import type { Origin } from '../../lib/net/origin.ts'
 import { isOwnAddress, isSameAddress } from '../../lib/net/own-addresses.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
 import { forwardingHeaders, isForwarded } from './guard.ts'
-import type { Call } from './route.ts'
+import type { CommonCall } from './route.ts'
 
 export interface Registrant {
   hasNodeWrite: boolean
@@ -24,11 +24,11 @@ export function isFromThisHost(origin: Origin, headers: IncomingMessage['headers
   )
 }
 
-export function headersOf({ header }: Pick<Call, 'header'>): IncomingMessage['headers'] {
+export function headersOf({ header }: Pick<CommonCall, 'header'>): IncomingMessage['headers'] {
   return Object.fromEntries(forwardingHeaders.map(name => [name, header(name)]))
 }
 
-export function registrantOf(call: Call, node: string): Registrant {
+export function registrantOf(call: CommonCall, node: string): Registrant {
   const { caller, origin, agent } = call
   const headers = headersOf(call)
   const isLocal = isFromThisHost(origin, headers)

@@ -2,12 +2,12 @@
 import type { IncomingMessage } from 'node:http'
 import { MeshError } from '../../lib/errors.ts'
 import { type ChangeableLimits, httpLimits } from './limits.ts'
-import type { Route } from './route.ts'
+import type { RouteInfo } from './route.ts'
 
 /** The configuration keys of these limits, which are anchors in Consul's documentation. */
 const limitKeys = { kvValueBytes: 'kv_max_value_size', txnBytes: 'txn_max_req_len' } as const
 
-export function readBody(request: IncomingMessage, route: Route, limits: ChangeableLimits): Promise<Buffer> {
+export function readBody(request: IncomingMessage, route: RouteInfo, limits: ChangeableLimits): Promise<Buffer> {
   const named = route.bodyLimit
   const limit = typeof named === 'string' ? limits[named] : (named ?? httpLimits.bodyBytes)
   const help =

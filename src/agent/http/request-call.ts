@@ -8,6 +8,7 @@ import type { Tables } from '../catalog/tables/tables.ts'
 import type { Caller } from './caller.ts'
 import type { Query, ReadOptions } from './request.ts'
 import type { Call, Method } from './route.ts'
+import type { CommonParts } from './parts.ts'
 
 /**
  * A lazily created AbortController for one request. It is aborted when the client disconnects, when the server closes, or with an error as
@@ -15,28 +16,28 @@ import type { Call, Method } from './route.ts'
  */
 export class Ending {
   #controller: AbortController | undefined
-  #isOver = false
+  #isAborted = false
   reason: unknown
 
   get signal(): AbortSignal {
     if (!this.#controller) {
       this.#controller = new AbortController()
-      if (this.#isOver) this.#controller.abort(this.reason)
+      if (this.#isAborted) this.#controller.abort(this.reason)
     }
     return this.#controller.signal
   }
 
   /** Aborts the request. Later calls are ignored. */
   abort(reason?: unknown): void {
-    if (this.#isOver) return
-    this.#isOver = true
+    if (this.#isAborted) return
+    this.#isAborted = true
     this.reason = reason
     this.#controller?.abort(reason)
   }
 }
 
-interface Parts {
-  agent: Call['agent']
+interface Options<Parts extends CommonParts> {
+  agent: Call<Parts>['agent']
   unfiltered: Tables
   caller: Caller
   partition: string
@@ -55,8 +56,8 @@ interface Parts {
 
 const noBody = Buffer.alloc(0)
 
-export class RequestCall implements Call {
-  readonly agent: Call['agent']
+export class RequestCall<Parts extends CommonParts> implements Call<Parts> {
+  readonly agent: Call<Parts>['agent']
   readonly unfiltered: Tables
   readonly caller: Caller
   readonly partition: string
@@ -69,43 +70,43 @@ export class RequestCall implements Call {
   readonly waits: Call['waits']
   body: Buffer = noBody
   upload?: AsyncIterable<Buffer>
-  readonly #parts: Parts
+  readonly #options: Options<Parts>
 
-  constructor(parts: Parts) {
-    this.agent = parts.agent
-    this.unfiltered = parts.unfiltered
-    this.caller = parts.caller
-    this.partition = parts.partition
-    this.method = parts.method
-    this.path = parts.path
-    this.query = parts.query
-    this.rest = parts.params['*'] ?? ''
-    this.params = parts.params
-    this.origin = parts.origin
-    this.waits = parts.waits
-    this.#parts = parts
+  constructor(options: Options<Parts>) {
+    this.agent = options.agent
+    this.unfiltered = options.unfiltered
+    this.caller = options.caller
+    this.partition = options.partition
+    this.method = options.method
+    this.path = options.path
+    this.query = options.query
+    this.rest = options.params['*'] ?? ''
+    this.params = options.params
+    this.origin = options.origin
+    this.waits = options.waits
+    this.#options = options
   }
 
-  readonly header = (name: string): string | undefined => headerOf(this.#parts.request, name)
+  readonly header = (name: string): string | undefined => headerOf(this.#options.request, name)
 
   get rawHeaders(): readonly string[] {
-    return this.#parts.request.rawHeaders
+    return this.#options.request.rawHeaders
   }
 
   get translateWanAddrs(): boolean {
-    return this.#parts.translateWanAddrs
+    return this.#options.translateWanAddrs
   }
 
   get token(): string {
-    return this.#parts.token()
+    return this.#options.token()
   }
 
   get read(): ReadOptions {
-    return this.#parts.read()
+    return this.#options.read()
   }
 
   get signal(): AbortSignal {
-    return this.#parts.ending.signal
+    return this.#options.ending.signal
   }
 }
 

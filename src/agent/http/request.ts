@@ -12,7 +12,7 @@ import type { ReadTables } from '../catalog/tables/visible-tables.ts'
 import { badRequest } from './errors.ts'
 import { parseJson } from './json.ts'
 import { httpLimits } from './limits.ts'
-import type { Call } from './route.ts'
+import type { CommonCall } from './route.ts'
 import { removePartitions } from './partition-members.ts'
 import { asksNothing, newerFeatureProblem } from '../../mesh/config/newer-features.ts'
 
@@ -109,7 +109,7 @@ export function checkDatacenter(asked: string, own: string, tables: ReadTables):
 }
 
 /** Refuses `?peer=` for endpoints that do not support it. `why` says what is not shared between clusters. */
-export function refusePeer(call: Call, why: string): void {
+export function refusePeer(call: CommonCall, why: string): void {
   const peer = call.query.get('peer')
   if (peer !== '') throw badRequest(`${why}; ask the cluster of peer ${JSON.stringify(peer)} itself, or leave ?peer= out`)
 }

@@ -6,15 +6,16 @@ import type { Tables } from '../catalog/tables/tables.ts'
 import type { Caller } from './caller.ts'
 import type { Asked, Needs } from './needs.ts'
 import type { ParameterName } from './parameters.ts'
-import type { AgentParts } from './parts.ts'
+import type { CommonParts, PartitionParts, LocalParts, ServerParts } from './parts.ts'
 import type { Query, ReadOptions } from './request.ts'
 import type { Reply } from './reply.ts'
 
 export type Method = 'GET' | 'PUT' | 'POST' | 'DELETE'
 
-export interface Call {
+/** A request, with the parts that its route can rely on. Those of an admin partition are the default, because most routes have a `scope`. */
+export interface Call<Parts extends CommonParts = PartitionParts> {
   /** The parts of the agent. Its tables contain only what the caller may read. */
-  readonly agent: Omit<AgentParts, 'tables'> & { readonly tables: ReadTables }
+  readonly agent: Omit<Parts, 'tables'> & { readonly tables: ReadTables }
   /** All data, whatever the caller may read. Use it for decisions, never in a response. */
   readonly unfiltered: Tables
   readonly caller: Caller
@@ -48,14 +49,24 @@ export interface Call {
   readonly translateWanAddrs: boolean
 }
 
-export interface Route {
-  method: Method
-  /** The path pattern: literal text, with `:name` for one segment and a final `*` for the rest. */
-  path: string
+export type CommonCall = Call<CommonParts>
+export type LocalCall = Call<LocalParts>
+export type ServerCall = Call<ServerParts>
+
+/** Whether a server handles the request. Only then may a route that client agents serve too use a server's parts. */
+export function isAtServer(call: LocalCall): call is ServerCall
+export function isAtServer(call: CommonCall): call is Call
+export function isAtServer(call: CommonCall): boolean {
+  return call.agent.config.isServer
+}
+
+/** A route whose handler needs `Parts`. */
+export interface RouteOptions<Parts extends CommonParts> {
   /** What the endpoint does, in one line, for the documentation. */
   what: string
   /**
-   * Selects the admin partition that serves the route. If absent, the route is cluster-wide.
+   * Selects the admin partition that serves the route. If absent, the route is cluster-wide and refuses the tokens of other
+   * partitions, so that a new route cannot accidentally give a partition's operator control of the servers.
    * - `partition`: the partition that the request names, else the token's, else the relaying agent's.
    * - `exports`: like `partition`, and tokens of other partitions may read what is exported to them.
    * - `token`: always the token's partition.
@@ -69,10 +80,10 @@ export interface Route {
    */
   unknownCredential?: () => Error
   /** The permissions that the token needs. */
-  needs: Needs
+  needs: Needs<Parts>
   /** Advice on what works without a token. It is added to the error when a client agent cannot reach a server to resolve the token. */
   withoutServer?: string
-  handler: (call: Call) => Reply | Promise<Reply>
+  handler: (call: Call<Parts>) => Reply | Promise<Reply>
   /** The query parameters that the handler reads, besides those common to all endpoints. */
   takes?: readonly ParameterName[]
   /** Schema of the JSON body. `bytes`: any content. `upload`: read by the handler, without a size limit. Undefined: the body is ignored. */
@@ -80,7 +91,7 @@ export interface Route {
   /** Set if the route blocks without `?index=` or `?hash=`. Like blocking queries, it is left out of the latency histogram. */
   isLongPoll?: true
   /** Called when the token of a request is unknown or lacks what `needs` names. */
-  onRefused?: (asked: Asked) => void
+  onRefused?: (asked: Asked<Parts>) => void
   /** Set if the route concerns only this agent: `?dc=` and the consistency modes are ignored. */
   agentLocal?: true
   /** Set if a client agent relays the request to its server, although the route is `agentLocal`. */
@@ -111,4 +122,35 @@ export interface Route {
   ownOptions?: true
   /** Never compress: the response may contain secrets, or is a stream. */
   plain?: true
+}
+
+type ClusterWide = { scope?: 'own' }
+type InPartition = { scope: 'partition' | 'exports' | 'token' | 'login' }
+type AtServer = { agentLocal?: undefined; relayed?: undefined } | { agentLocal: true; relayed: true }
+type AtAnyAgent = { agentLocal: true; relayed?: undefined }
+
+/** The options that say where a route is served also decide which parts its handler gets. */
+type PlacedOptions =
+  | (RouteOptions<ServerParts> & AtServer & ClusterWide)
+  | (RouteOptions<PartitionParts> & AtServer & InPartition)
+  | (RouteOptions<LocalParts> & AtAnyAgent & ClusterWide)
+  | (RouteOptions<CommonParts> & AtAnyAgent & InPartition)
+
+export type Route = PlacedOptions & { method: Method; path: string }
+export type RouteWith<Parts extends CommonParts> = RouteOptions<Parts> & { method: Method; path: string }
+/** The fields of a route that do not depend on the parts of its handler. */
+export type RouteInfo = Omit<RouteWith<CommonParts>, 'handler' | 'onRefused' | 'needs'> & { needs: Pick<Needs, 'kind'> }
+
+/** `path` is literal text, with `:name` for one segment and a final `*` for the rest. */
+export function route(method: Method, path: string, options: PlacedOptions): Route {
+  return { method, path, ...options }
+}
+
+/** Whether a client agent serves the route itself. It relays the requests for all others. */
+export function isLocalRoute(route: Route): route is Route & AtAnyAgent {
+  return route.agentLocal === true && !route.relayed
+}
+
+export function isPartitionRoute(route: Route): route is Route & InPartition {
+  return route.scope !== undefined && route.scope !== 'own'
 }

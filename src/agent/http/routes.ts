@@ -45,7 +45,6 @@ import { txnRoutes } from './endpoints/kv/txn.ts'
 import { uiRoutes } from './endpoints/ui/ui.ts'
 import { whyRoutes } from './endpoints/traffic/why.ts'
 import { partitionRoutes } from './endpoints/operator/partition.ts'
-import { withScope } from './route-scopes.ts'
 import { guestRoutes } from './endpoints/peering/guests.ts'
 
 export const routes: readonly Route[] = [
@@ -95,4 +94,4 @@ export const routes: readonly Route[] = [
   ...observedRoutes,
   ...tapRoutes,
   ...partitionRoutes,
-].map(withScope)
+]

@@ -20,12 +20,12 @@ import { HttpListeners, type HttpAddress, type HttpsListener } from './http-list
 import { refusalOf } from './https-server.ts'
 import { type ChangeableLimits, httpLimits } from './limits.ts'
 import { apiMetrics, type CountAnswer } from './metrics.ts'
-import type { AgentParts } from './parts.ts'
+import type { LocalParts } from './parts.ts'
 import { PendingResponses } from './pending-responses.ts'
 import { canonicalHeader, empty, failedMeta, json, type Reply, send, text } from './reply.ts'
 import { urlForLog } from './request-log.ts'
 import { parseQuery } from './request.ts'
-import type { Method, Route } from './route.ts'
+import { type Method, type Route, isLocalRoute } from './route.ts'
 import { parseTarget, Router, type Target } from './router.ts'
 import { routes } from './routes.ts'
 import { allowSlowUpload } from './slow-uploads.ts'
@@ -44,7 +44,7 @@ export interface HttpServerOptions {
   listen: HttpAddress | HttpAddress[]
   /** The same API over TLS. */
   https?: HttpsListener
-  agent: AgentParts
+  agent: LocalParts
   logger: Logger
   /** `http_config` of the agent's configuration. */
   config?: HttpConfig
@@ -109,7 +109,7 @@ const closingMs = 2000
 class ApiServer {
   readonly listeners: HttpListeners
   readonly #dispatcher: Dispatcher
-  readonly #agent: AgentParts
+  readonly #agent: LocalParts
   readonly #logger: Logger
   readonly #countAnswer: CountAnswer
   readonly #router = new Router(routes)
@@ -235,7 +235,7 @@ class ApiServer {
       if (route.method !== 'GET' && !this.#mayWrite(routed.origin)) return reply(text('Access is restricted', 403))
       if (!query) return reply(empty({}, 500))
       if (route.body === 'upload') allowSlowUpload(request, response)
-      if (this.#relay && (!route.agentLocal || route.relayed)) {
+      if (this.#relay && !isLocalRoute(route)) {
         if (this.#relay(request, response, routed.origin) === 'stream') this.#pending.remove(response)
         return
       }

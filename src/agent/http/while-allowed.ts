@@ -1,11 +1,11 @@
 /** Ends long requests and streams when their token is deleted, expires or loses a permission that it was granted. */
 import type { Reply } from './reply.ts'
-import type { Call } from './route.ts'
+import type { CommonCall } from './route.ts'
 
 const noteEveryMs = 60_000
 
 /** Calls `end` once, as soon as the caller has lost a permission, which may be at once. */
-function onRevoked({ caller, unfiltered }: Pick<Call, 'caller' | 'unfiltered'>, end: (reason: unknown) => void): { close(): void } {
+function onRevoked({ caller, unfiltered }: Pick<CommonCall, 'caller' | 'unfiltered'>, end: (reason: unknown) => void): { close(): void } {
   if (caller.topics.length === 0) return { close() {} }
   const judge = () => {
     try {
@@ -21,7 +21,7 @@ function onRevoked({ caller, unfiltered }: Pick<Call, 'caller' | 'unfiltered'>, 
 }
 
 /** Reauthorizes the caller now, for a stream that cannot wait to be notified of a revocation. */
-export function isStillAllowed({ caller }: Pick<Call, 'caller'>): boolean {
+export function isStillAllowed({ caller }: Pick<CommonCall, 'caller'>): boolean {
   try {
     caller.renew()
     return true
@@ -31,7 +31,7 @@ export function isStillAllowed({ caller }: Pick<Call, 'caller'>): boolean {
 }
 
 /** Waits for an event that is not a change of the tables. Throws "Permission denied" as soon as the caller loses a permission. */
-export async function whileAllowed<T>(call: Call, wait: (signal: AbortSignal) => Promise<T>): Promise<T> {
+export async function whileAllowed<T>(call: CommonCall, wait: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const revoked = new AbortController()
   let denial: { reason: unknown } | undefined
   const watching = onRevoked(call, reason => {
@@ -48,7 +48,7 @@ export async function whileAllowed<T>(call: Call, wait: (signal: AbortSignal) =>
 }
 
 /** Adds the header that says that ACLs filtered the results. For a stream, closes the response when its caller loses a permission. */
-export function guardedReply(reply: Reply, call: Call): Reply {
+export function guardedReply(reply: Reply, call: CommonCall): Reply {
   if (reply.kind === 'stream') {
     return {
       ...reply,

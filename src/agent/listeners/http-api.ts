@@ -8,13 +8,13 @@ import type { ListenerAuthority } from '../client/link/node-authority.ts'
 import type { AgentConfig } from '../config/load.ts'
 import type { ListenerTls } from '../config/tls-settings.ts'
 import { uiPathOf } from '../config/ui-settings.ts'
-import type { AgentParts } from '../http/parts.ts'
 import type { HttpAddress } from '../http/http-listeners.ts'
 import { startHttpServer, type HttpServer, type HttpServerOptions, type RelayRequest } from '../http/server.ts'
 import { managementTokenFile } from '../self/own-access.ts'
 import { serverNameOf } from '../self/own-facts.ts'
 import { watchExpiry } from '../tls/certificate-expiry.ts'
 import { ListenerCertificates } from '../tls/listener-certificates.ts'
+import type { LocalParts } from '../http/parts.ts'
 
 export interface HttpApi {
   /** Empty if HTTP is not served. */
@@ -27,7 +27,7 @@ export interface HttpApi {
 }
 
 interface Context {
-  parts: AgentParts
+  parts: LocalParts
   ca: ListenerAuthority
   logger: Logger
   clock: Clock | undefined

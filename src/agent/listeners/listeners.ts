@@ -9,12 +9,12 @@ import type { DnsSettings } from '../dns/listener.ts'
 import type { PeerHandlers } from '../grpc/port.ts'
 import type { GrpcServer } from '../grpc/server.ts'
 import { startHttpApi, type HttpApi } from './http-api.ts'
-import type { AgentParts } from '../http/parts.ts'
 import type { RelayRequest } from '../http/server.ts'
+import type { LocalParts } from '../http/parts.ts'
 import { resolveRecursors } from './recursor-names.ts'
 
 export interface ListenerOptions {
-  parts: AgentParts
+  parts: LocalParts
   ca: ListenerAuthority
   relay?: RelayRequest
   dnsNames?: readonly string[]

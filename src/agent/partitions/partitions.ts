@@ -10,7 +10,7 @@ import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import type { PartitionRecords } from '../catalog/partition-records.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import { partitionsTopic } from '../catalog/tables/topics.ts'
-import type { AgentParts, PartitionList } from '../http/parts.ts'
+import type { PartitionList, PartitionParts } from '../http/parts.ts'
 import type { WiredPartition } from './partition-parts.ts'
 import type { Duty } from '../servers/duties.ts'
 import type { Term } from '../store/leader-election.ts'
@@ -41,7 +41,7 @@ export class Partitions implements PartitionList, Duty {
   readonly #options: PartitionsOptions
   readonly #open = new Map<string, Open>()
   readonly #closing = new Set<Promise<void>>()
-  #cluster: { parts: AgentParts; wire: (tables: Tables, closing: Closing) => WiredPartition } | undefined
+  #cluster: { parts: PartitionParts; wire: (tables: Tables, closing: Closing) => WiredPartition } | undefined
   #subscription: { close(): void } | undefined
   #term: Term | undefined
 
@@ -51,7 +51,7 @@ export class Partitions implements PartitionList, Duty {
   }
 
   /** Opens the partitions that exist, and from now on each new one. */
-  open(parts: AgentParts, wire: (tables: Tables, closing: Closing) => WiredPartition): void {
+  open(parts: PartitionParts, wire: (tables: Tables, closing: Closing) => WiredPartition): void {
     this.#cluster = { parts, wire }
     this.#subscription = this.#options.tables.subscribe(
       () => [partitionsTopic],
@@ -64,9 +64,8 @@ export class Partitions implements PartitionList, Duty {
     return !this.#options.tables.hasPartitions
   }
 
-  get(name: string): AgentParts | undefined {
-    // The cast is safe: a partition does not serve requests that need the components of the cluster (http/route-scopes.ts).
-    return name === defaultPartition ? this.#cluster?.parts : (this.wired(name)?.parts as AgentParts | undefined)
+  get(name: string): PartitionParts | undefined {
+    return name === defaultPartition ? this.#cluster?.parts : this.wired(name)?.parts
   }
 
   /** Returns a non-default partition, and opens it on first use. Undefined if it does not exist. */

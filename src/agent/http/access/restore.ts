@@ -9,17 +9,17 @@ import { reportLines } from '../../../wire/access-report.ts'
 import type { Tables } from '../../catalog/tables/tables.ts'
 import { allProxies } from '../../sharing/enforcing-proxies.ts'
 import { type RestrictingParts, confirmRestriction } from '../../traffic/open-restrictions.ts'
-import type { AgentParts } from '../parts.ts'
 import type { Call } from '../route.ts'
 import { reportOf } from './report.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
 import { effectLists, effectsOfRestore } from '../../sharing/effects.ts'
 import type { AccessChange } from '../../../mesh/access/access-changes.ts'
 import { revocationAdvice } from '../../../mesh/access/access-text.ts'
+import type { ServerParts, PartitionParts } from '../parts.ts'
 import { partsOf } from './sharing.ts'
 
-type Parts = RestrictingParts & Pick<AgentParts, 'acl'>
-type Cluster = Parts & Pick<AgentParts, 'config'> & { partitions?: AgentParts['partitions'] | undefined }
+type Parts = RestrictingParts & Pick<PartitionParts, 'acl'>
+type Cluster = Parts & Pick<ServerParts, 'config'> & { partitions?: ServerParts['partitions'] | undefined }
 
 /** Kinds of config entries that can restrict access, in ways that the comparison of effective access does not cover. */
 const restricting = new Set([
@@ -43,7 +43,7 @@ export function watchRestore(call: Call): () => Promise<AdviceText[]> {
 }
 
 /** Like `watchRestore`, for a stopped server: the report has no confirmations of proxies. */
-export function watchOfflineRestore(cluster: AgentParts): () => Promise<AdviceText[]> {
+export function watchOfflineRestore(cluster: ServerParts): () => Promise<AdviceText[]> {
   return watch(cluster, undefined)
 }
 

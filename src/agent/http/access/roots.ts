@@ -14,7 +14,7 @@ import { guestsTrustingRoots, namedGuests } from '../../catalog/guest-list.ts'
 import { isDialer } from '../../peering/peer-streams.ts'
 import type { Unconfirmed } from '../../traffic/confirm-change.ts'
 import { type Restriction, confirmRestriction } from '../../traffic/open-restrictions.ts'
-import type { AgentParts, PartitionParts } from '../parts.ts'
+import type { PartitionParts, ServerParts } from '../parts.ts'
 import { reportOf } from './report.ts'
 
 /** A peer or a client agent's host that must learn the CA roots. */
@@ -37,11 +37,11 @@ interface Party {
 /** How long to wait for connected parties to confirm the roots. Hosts renew their certificates before they confirm. */
 const patienceMs = 10_000
 
-export function partitionsOf(cluster: AgentParts): (AgentParts | PartitionParts)[] {
+export function partitionsOf(cluster: ServerParts): (ServerParts | PartitionParts)[] {
   return [cluster, ...Array.from(cluster.partitions?.all() ?? [], each => each.parts)]
 }
 
-function partiesOf(cluster: AgentParts): Party[] {
+function partiesOf(cluster: ServerParts): Party[] {
   const roots = cluster.ca.roots().value.roots.map(root => root.rootCert)
   const [current, exported] = [rootsDigest(roots), rootsDigest(roots.map(selfIssued))]
   return partitionsOf(cluster).flatMap(({ tables, peerings, roster }) => {
@@ -74,7 +74,7 @@ function partiesOf(cluster: AgentParts): Party[] {
 }
 
 /** One item for each partition with guests that trust the roots. */
-function guestsOf(cluster: AgentParts): { name: string; command: AdviceText }[] {
+function guestsOf(cluster: ServerParts): { name: string; command: AdviceText }[] {
   return partitionsOf(cluster).flatMap(({ tables }) => {
     const [names, [where, flag]] = [guestsTrustingRoots(tables), placeOf(tables.partitionName)]
     return names.length === 0 ? [] : { name: `${namedGuests(names)}${where}`, command: isthmus`guest instructions ${names[0]!} ${flag}` }
@@ -86,7 +86,7 @@ function placeOf(partition: string): [where: string, flag: string[]] {
 }
 
 async function confirmProxies(
-  cluster: AgentParts,
+  cluster: ServerParts,
   signal: AbortSignal,
   restriction?: Restriction,
 ): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
@@ -102,7 +102,7 @@ async function confirmProxies(
  * Names the parties that must receive a staged root before it is activated. Proxies are checked only once all peers and hosts have the
  * root. A proxy that is down is not awaited, because it gets the roots when it starts.
  */
-export async function awaitedParties(cluster: AgentParts, signal: AbortSignal): Promise<string[]> {
+export async function awaitedParties(cluster: ServerParts, signal: AbortSignal): Promise<string[]> {
   const parties = partiesOf(cluster).filter(each => each.isAwaited && !each.hasRoots)
   if (parties.length > 0) return parties.map(each => each.name)
   const { unconfirmed } = await confirmProxies(cluster, signal)
@@ -113,7 +113,7 @@ export async function awaitedParties(cluster: AgentParts, signal: AbortSignal): 
 }
 
 /** Names the disconnected peers and hosts, and the guests, that would miss a change of the roots now. */
-export function absentParties(cluster: AgentParts): string[] {
+export function absentParties(cluster: ServerParts): string[] {
   return [...partiesOf(cluster).filter(each => !each.isConnected), ...guestsOf(cluster)].map(each => each.name)
 }
 
@@ -122,7 +122,7 @@ export function absentParties(cluster: AgentParts): string[] {
  * still trust.
  */
 export async function reportRoots(
-  cluster: AgentParts,
+  cluster: ServerParts,
   isDrop: boolean,
   nowMs: number,
   signal: AbortSignal,

@@ -5,14 +5,14 @@ import { isExportedToPeer, partitionConsumersIn } from '../../../mesh/routing/ex
 import { namesLeadingTo } from '../../catalog/entries/chains.ts'
 import { observedServices } from '../../catalog/observed-services.ts'
 import type { Tables } from '../../catalog/tables/tables.ts'
-import type { AgentParts } from '../parts.ts'
 import { isLocal, type AccessRules } from '../../../mesh/access/open-access.ts'
 import type { Origin } from '../../../mesh/authorization/effective-access.ts'
 import { storedEntries } from '../../sharing/sharing-view.ts'
 import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
+import type { CommonParts } from '../parts.ts'
 
 /** The result has only the intentions that `by` may read. A service counts as exported if an exported service routes to it. */
-export function accessRules(tables: Tables, { acl, config }: Pick<AgentParts, 'acl' | 'config'>, by: Authorizer): AccessRules {
+export function accessRules(tables: Tables, { acl, config }: Pick<CommonParts, 'acl' | 'config'>, by: Authorizer): AccessRules {
   const exports = tables.configEntry('exported-services', tables.partitionName).value
   const mayRead = (name: string) => by.allows('intention', 'read', name)
   const entries = routedEntries(storedEntries(tables), { partition: tables.partitionName, datacenter: config.datacenter })

@@ -14,7 +14,6 @@ import { callerOn, readChain } from '../../catalog/entries/chains.ts'
 import { appRows } from '../../sharing/apps.ts'
 import { sharingView } from '../../sharing/sharing-view.ts'
 import { sharingSource, viewerOf } from '../access/sharing.ts'
-import { partitionAcl } from '../endpoints/acl/acl-access.ts'
 import { encodeConfigEntry } from '../../../wire/config-entry-json.ts'
 import { auditKinds, auditRecords, readsAudit } from '../endpoints/operator/audit.ts'
 import { readsStatus, readStatus } from '../endpoints/peering/status.ts'
@@ -191,7 +190,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
 
 function enabledAcl(call: ViewCall) {
   if (call.agent.acl.mode === 'off') throw new MeshError('unauthorized', 'ACL support disabled')
-  return partitionAcl(call)
+  return call.agent.acl
 }
 
 function kindOf(query: Query): ConfigEntryKind {

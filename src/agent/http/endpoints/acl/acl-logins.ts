@@ -8,7 +8,7 @@ import { badRequest } from '../../errors.ts'
 import { needsNothing } from '../../needs.ts'
 import { json, metaHeaders, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
 
 const LoginRequest = z.object({
@@ -102,56 +102,80 @@ async function logout(call: Call): Promise<Reply> {
 const waits = ['index', 'wait'] as const
 
 export const aclLoginRoutes: Route[] = [
-  { method: 'GET', path: '/v1/acl/auth-methods', needs: readsAcl, takes: waits, what: 'lists auth methods', handler: listMethods },
-  { method: 'PUT', path: '/v1/acl/auth-method', needs: writesAcl, body: AuthMethod, what: 'creates an auth method', handler: writeMethod },
-  { method: 'GET', path: '/v1/acl/auth-method/*', needs: readsAcl, takes: waits, what: 'returns an auth method', handler: readMethod },
-  {
-    method: 'PUT',
-    path: '/v1/acl/auth-method/*',
+  route('GET', '/v1/acl/auth-methods', {
+    scope: 'partition',
+    needs: readsAcl,
+    takes: waits,
+    what: 'lists auth methods',
+    handler: listMethods,
+  }),
+  route('PUT', '/v1/acl/auth-method', {
+    scope: 'partition',
+    needs: writesAcl,
+    body: AuthMethod,
+    what: 'creates an auth method',
+    handler: writeMethod,
+  }),
+  route('GET', '/v1/acl/auth-method/*', {
+    scope: 'partition',
+    needs: readsAcl,
+    takes: waits,
+    what: 'returns an auth method',
+    handler: readMethod,
+  }),
+  route('PUT', '/v1/acl/auth-method/*', {
+    scope: 'partition',
     needs: writesAcl,
     body: AuthMethod,
     what: 'updates an auth method',
     handler: writeMethod,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/acl/auth-method/*',
+  }),
+  route('DELETE', '/v1/acl/auth-method/*', {
+    scope: 'partition',
     needs: writesAcl,
     what: 'deletes an auth method and the tokens created by it',
     handler: deleteMethod,
-  },
-  {
-    method: 'GET',
-    path: '/v1/acl/binding-rules',
+  }),
+  route('GET', '/v1/acl/binding-rules', {
+    scope: 'partition',
     needs: readsAcl,
     takes: [...waits, 'authmethod'],
     what: 'lists binding rules',
     handler: listRules,
-  },
-  { method: 'PUT', path: '/v1/acl/binding-rule', needs: writesAcl, body: BindingRule, what: 'creates a binding rule', handler: writeRule },
-  { method: 'GET', path: '/v1/acl/binding-rule/*', needs: readsAcl, takes: waits, what: 'returns a binding rule', handler: readRule },
-  {
-    method: 'PUT',
-    path: '/v1/acl/binding-rule/*',
+  }),
+  route('PUT', '/v1/acl/binding-rule', {
+    scope: 'partition',
+    needs: writesAcl,
+    body: BindingRule,
+    what: 'creates a binding rule',
+    handler: writeRule,
+  }),
+  route('GET', '/v1/acl/binding-rule/*', {
+    scope: 'partition',
+    needs: readsAcl,
+    takes: waits,
+    what: 'returns a binding rule',
+    handler: readRule,
+  }),
+  route('PUT', '/v1/acl/binding-rule/*', {
+    scope: 'partition',
     needs: writesAcl,
     body: BindingRule,
     what: 'updates a binding rule',
     handler: writeRule,
-  },
-  { method: 'DELETE', path: '/v1/acl/binding-rule/*', needs: writesAcl, what: 'deletes a binding rule', handler: deleteRule },
-  {
-    method: 'POST',
-    path: '/v1/acl/login',
+  }),
+  route('DELETE', '/v1/acl/binding-rule/*', { scope: 'partition', needs: writesAcl, what: 'deletes a binding rule', handler: deleteRule }),
+  route('POST', '/v1/acl/login', {
+    scope: 'login',
     needs: needsNothing('clients log in to get a token'),
     body: LoginRequest,
     what: 'logs in with an auth method and returns a token',
     handler: login,
-  },
-  {
-    method: 'POST',
-    path: '/v1/acl/logout',
+  }),
+  route('POST', '/v1/acl/logout', {
+    scope: 'token',
     needs: needsNothing('a client may log out with its own token'),
     what: 'logs out: deletes the token that a login returned',
     handler: logout,
-  },
+  }),
 ]

@@ -15,14 +15,14 @@ import { forwardingHeaders, isLocal } from '../../guard.ts'
 import { handlerDemands, needsNothing } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
-import { partitionAcl, serverAcl } from './acl-access.ts'
+import { type Call, type Route, route, type ServerCall } from '../../route.ts'
+import {} from './acl-access.ts'
 
 const ModeRequest = z.object({ mode: z.string() })
 
 /** Requires an `acl` permission, whatever the ACL mode. Until a management token exists, any caller on this machine is allowed instead. */
 function demandManager(call: Call, access: 'read' | 'write'): void {
-  const acl = partitionAcl(call)
+  const { acl } = call.agent
   if (!acl.isBootstrapped) {
     if (isFromHere(call)) return
     throw new MeshError(
@@ -39,8 +39,8 @@ export function isFromHere(call: Pick<Call, 'origin' | 'header'>): boolean {
   return isLocal(call.origin, Object.fromEntries(forwardingHeaders.map(name => [name, call.header(name)])))
 }
 
-async function readMode(call: Call): Promise<Reply> {
-  const acl = serverAcl(call)
+async function readMode(call: ServerCall): Promise<Reply> {
+  const { acl } = call.agent
   // Another server may have changed the mode. A server that is cut off from the store reports the last mode that it knows.
   await call.unfiltered.catchUp()?.catch(() => {})
   return json({
@@ -52,13 +52,13 @@ async function readMode(call: Call): Promise<Reply> {
   })
 }
 
-async function writeMode(call: Call): Promise<Reply> {
+async function writeMode(call: ServerCall): Promise<Reply> {
   const { mode } = decodeBody(call.body, ModeRequest, { prefix: 'Request decode failed' })
   const known = aclModes.find(each => each === mode.toLowerCase())
   if (known === undefined) throw badRequest(`Mode ${JSON.stringify(mode)} is unknown; it is one of: ${aclModes.join(', ')}`)
   demandManager(call, 'write')
   await call.unfiltered.catchUp()
-  await serverAcl(call).setMode(known)
+  await call.agent.acl.setMode(known)
   return readMode(call)
 }
 
@@ -68,7 +68,7 @@ async function writeMode(call: Call): Promise<Reply> {
  */
 async function report(call: Call): Promise<Reply> {
   demandManager(call, 'read')
-  const acl = partitionAcl(call)
+  const { acl } = call.agent
   const callers = new Map<string, Denied[]>()
   const others = await call.agent.others?.ask(serverApi.denials, RecordedDenials)
   const recorded = mergedDenials([recordedDenials(acl.denials), ...(others?.values() ?? [])])
@@ -127,32 +127,27 @@ function shown({ from, request, permission, count, firstMs, lastMs, certificateU
 const manages = 'while there is no management token, a caller on this machine'
 
 export const aclModeRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/acl/mode',
+  route('GET', '/v1/acl/mode', {
     needs: needsNothing('every client finds out by its requests'),
     what: 'returns the ACL mode',
     handler: readMode,
     agentLocal: true,
     relayed: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/acl/mode',
+  }),
+  route('PUT', '/v1/acl/mode', {
     body: ModeRequest,
     needs: handlerDemands(`acl:write in every mode; ${manages}`),
     what: 'switches ACLs for the whole cluster: off, report or enforce',
     handler: writeMode,
     agentLocal: true,
     relayed: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/acl/report',
+  }),
+  route('GET', '/v1/acl/report', {
+    scope: 'partition',
     needs: handlerDemands(`acl:read in every mode; ${manages}`),
     what: 'lists actual or would-be denials, and the rules that would allow them',
     handler: report,
     agentLocal: true,
     relayed: true,
-  },
+  }),
 ]

@@ -8,7 +8,7 @@ import { blockingRead } from '../../blocking.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
 import { decodeBody, uintParam } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
 import { parseRules } from '../../../../mesh/acl/rules.ts'
 
@@ -120,52 +120,65 @@ async function deleteRole(call: Call): Promise<Reply> {
 }
 
 export const aclPolicyRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/acl/policies',
+  route('GET', '/v1/acl/policies', {
+    scope: 'partition',
     takes: ['index', 'wait'],
     needs: readsAcl,
     what: 'lists policies without their rules',
     handler: listPolicies,
-  },
-  { method: 'PUT', path: '/v1/acl/policy', body: AclPolicy, needs: writesAcl, what: 'creates a policy', handler: createPolicy },
-  {
-    method: 'GET',
-    path: '/v1/acl/policy/name/*',
+  }),
+  route('PUT', '/v1/acl/policy', {
+    scope: 'partition',
+    body: AclPolicy,
+    needs: writesAcl,
+    what: 'creates a policy',
+    handler: createPolicy,
+  }),
+  route('GET', '/v1/acl/policy/name/*', {
+    scope: 'partition',
     takes: ['index', 'wait'],
     needs: readsAcl,
     what: 'returns a policy by name',
     handler: readPolicyNamed,
-  },
-  {
-    method: 'GET',
-    path: '/v1/acl/policy/*',
+  }),
+  route('GET', '/v1/acl/policy/*', {
+    scope: 'partition',
     takes: ['index', 'wait'],
     needs: readsAcl,
     what: 'returns a policy by id',
     handler: readPolicy,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/acl/policy/*',
+  }),
+  route('PUT', '/v1/acl/policy/*', {
+    scope: 'partition',
     body: AclPolicy,
     needs: writesAcl,
     takes: ['cas'],
     what: 'updates a policy; ?cas= only if its index is unchanged, else status 409',
     handler: updatePolicy,
-  },
-  { method: 'DELETE', path: '/v1/acl/policy/*', needs: writesAcl, what: 'deletes a policy', handler: deletePolicy },
-  { method: 'GET', path: '/v1/acl/roles', takes: ['index', 'wait', 'policy'], needs: readsAcl, what: 'lists roles', handler: listRoles },
-  { method: 'PUT', path: '/v1/acl/role', body: AclRole, needs: writesAcl, what: 'creates a role', handler: writeRole },
-  {
-    method: 'GET',
-    path: '/v1/acl/role/name/*',
+  }),
+  route('DELETE', '/v1/acl/policy/*', { scope: 'partition', needs: writesAcl, what: 'deletes a policy', handler: deletePolicy }),
+  route('GET', '/v1/acl/roles', {
+    scope: 'partition',
+    takes: ['index', 'wait', 'policy'],
+    needs: readsAcl,
+    what: 'lists roles',
+    handler: listRoles,
+  }),
+  route('PUT', '/v1/acl/role', { scope: 'partition', body: AclRole, needs: writesAcl, what: 'creates a role', handler: writeRole }),
+  route('GET', '/v1/acl/role/name/*', {
+    scope: 'partition',
     takes: ['index', 'wait'],
     needs: readsAcl,
     what: 'returns a role by name',
     handler: readRoleNamed,
-  },
-  { method: 'GET', path: '/v1/acl/role/*', takes: ['index', 'wait'], needs: readsAcl, what: 'returns a role by id', handler: readRole },
-  { method: 'PUT', path: '/v1/acl/role/*', body: AclRole, needs: writesAcl, what: 'updates a role', handler: writeRole },
-  { method: 'DELETE', path: '/v1/acl/role/*', needs: writesAcl, what: 'deletes a role', handler: deleteRole },
+  }),
+  route('GET', '/v1/acl/role/*', {
+    scope: 'partition',
+    takes: ['index', 'wait'],
+    needs: readsAcl,
+    what: 'returns a role by id',
+    handler: readRole,
+  }),
+  route('PUT', '/v1/acl/role/*', { scope: 'partition', body: AclRole, needs: writesAcl, what: 'updates a role', handler: writeRole }),
+  route('DELETE', '/v1/acl/role/*', { scope: 'partition', needs: writesAcl, what: 'deletes a role', handler: deleteRole }),
 ]

@@ -7,8 +7,8 @@ import { templateProblem, templateRules, templates } from '../../../../mesh/acl/
 import { badRequest } from '../../errors.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
-import { enabledAcl, readsAcl } from './acl-access.ts'
+import { type Call, type Route, route } from '../../route.ts'
+import { demandAclsEnabled, readsAcl } from './acl-access.ts'
 
 export function syntheticPolicies({ serviceIdentities = [], nodeIdentities = [], templatedPolicies = [] }: Grants): AclPolicy[] {
   const policy = (kind: string, name: string, rules: string, datacenters: string[]): AclPolicy => {
@@ -44,17 +44,17 @@ function described(templateName: string): object {
 }
 
 function list(call: Call): Reply {
-  enabledAcl(call)
+  demandAclsEnabled(call)
   return json(Object.fromEntries([...templates.keys()].map(name => [name, described(name)])))
 }
 
 function read(call: Call): Reply {
-  enabledAcl(call)
+  demandAclsEnabled(call)
   return json(described(call.rest))
 }
 
 function preview(call: Call): Reply {
-  enabledAcl(call)
+  demandAclsEnabled(call)
   // The Go client sends null for a template without variables.
   const isEmpty = ['', 'null'].includes(call.body.toString().trim())
   const templateVariables = isEmpty ? undefined : decodeBody(call.body, TemplateVariables, { prefix: 'Failed to decode request body' })
@@ -65,14 +65,18 @@ function preview(call: Call): Reply {
 }
 
 export const aclTemplateRoutes: Route[] = [
-  { method: 'GET', path: '/v1/acl/templated-policies', needs: readsAcl, what: 'lists templated policies', handler: list },
-  { method: 'GET', path: '/v1/acl/templated-policy/name/*', needs: readsAcl, what: 'returns a templated policy', handler: read },
-  {
-    method: 'POST',
-    path: '/v1/acl/templated-policy/preview/*',
+  route('GET', '/v1/acl/templated-policies', { scope: 'partition', needs: readsAcl, what: 'lists templated policies', handler: list }),
+  route('GET', '/v1/acl/templated-policy/name/*', {
+    scope: 'partition',
+    needs: readsAcl,
+    what: 'returns a templated policy',
+    handler: read,
+  }),
+  route('POST', '/v1/acl/templated-policy/preview/*', {
+    scope: 'partition',
     needs: readsAcl,
     body: TemplateVariables,
     what: 'returns the policy that a template yields for these variables',
     handler: preview,
-  },
+  }),
 ]

@@ -9,7 +9,7 @@ import { badRequest } from '../../errors.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, metaHeaders, type Reply } from '../../reply.ts'
 import { decodeBody, uintParam } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { needsNothing } from '../../needs.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
 import { syntheticPolicies } from './acl-templates.ts'
@@ -143,69 +143,61 @@ async function remove(call: Call): Promise<Reply> {
 }
 
 export const aclTokenRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/acl/tokens',
+  route('GET', '/v1/acl/tokens', {
+    scope: 'partition',
     takes: ['index', 'wait', 'policy', 'role', 'authmethod', 'servicename', 'extended'],
     needs: readsAcl,
     what: 'lists tokens; their secrets only with acl:write',
     handler: list,
-  },
-  {
-    method: 'GET',
-    path: '/v1/acl/tokens/expired-early',
+  }),
+  route('GET', '/v1/acl/tokens/expired-early', {
+    scope: 'partition',
     needs: readsAcl,
     what: 'lists the tokens that a wrong clock expired, without their secrets',
     handler: listExpiredEarly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/acl/token',
+  }),
+  route('PUT', '/v1/acl/token', {
+    scope: 'partition',
     takes: ['joined-host'],
     body: AclToken,
     needs: writesAcl,
     what: 'creates a token',
     handler: create,
-  },
-  {
-    method: 'GET',
-    path: '/v1/acl/token/self',
+  }),
+  route('GET', '/v1/acl/token/self', {
+    scope: 'token',
     takes: ['index', 'wait'],
     needs: needsNothing('a token may read itself'),
     what: 'returns the token of the request',
     handler: self,
-  },
-  {
-    method: 'GET',
-    path: '/v1/acl/token/*',
+  }),
+  route('GET', '/v1/acl/token/*', {
+    scope: 'partition',
     takes: ['index', 'wait', 'expanded'],
     needs: readsAcl,
     what: 'returns a token by accessor id',
     handler: read,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/acl/token/*',
+  }),
+  route('PUT', '/v1/acl/token/*', {
+    scope: 'partition',
     body: AclToken,
     needs: writesAcl,
     takes: ['cas'],
     what: 'updates a token; ?cas= only if its index is unchanged, else status 409',
     handler: update,
-  },
-  { method: 'DELETE', path: '/v1/acl/token/*', needs: writesAcl, what: 'deletes a token', handler: remove },
-  {
-    method: 'PUT',
-    path: '/v1/acl/token/:id/clone',
+  }),
+  route('DELETE', '/v1/acl/token/*', { scope: 'partition', needs: writesAcl, what: 'deletes a token', handler: remove }),
+  route('PUT', '/v1/acl/token/:id/clone', {
+    scope: 'partition',
     body: AclToken,
     needs: writesAcl,
     what: 'creates a copy of a token, with a new secret',
     handler: clone,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/acl/token/:id/reinstate',
+  }),
+  route('PUT', '/v1/acl/token/:id/reinstate', {
+    scope: 'partition',
     needs: writesAcl,
     what: 'makes a token that a wrong clock expired valid again, until its expiration time',
     handler: reinstate,
-  },
+  }),
 ]

@@ -7,9 +7,9 @@ import { AclToken } from '../../../../mesh/acl/records.ts'
 import { badRequest } from '../../errors.ts'
 import { empty, json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Method, Route } from '../../route.ts'
+import { type Call, type Method, type Route, route, type ServerCall, type LocalCall } from '../../route.ts'
 import { handlerDemands, needsNothing, permissions } from '../../needs.ts'
-import { aclOf, enabledAcl, readsAcl, serverAcl, writesAcl } from './acl-access.ts'
+import { aclOf, demandAclsEnabled, readsAcl, writesAcl } from './acl-access.ts'
 import { aclModeRoutes, isFromHere } from './acl-mode.ts'
 import { aclLoginRoutes } from './acl-logins.ts'
 import { aclPolicyRoutes } from './acl-policies.ts'
@@ -22,11 +22,11 @@ const Question = z.object({ resource: z.string().default(''), access: z.string()
 const maxQuestions = 64
 
 /** Creates the first management token. The client must be on this machine, or supply the secret of the new token. */
-async function bootstrap(call: Call): Promise<Reply> {
+async function bootstrap(call: ServerCall): Promise<Reply> {
   // The first bootstrap requires that ACLs are enabled. Once there is a management token, the reset file allows another bootstrap in every
   // mode, even while ACLs are off.
-  const acl = serverAcl(call)
-  if (!acl.isBootstrapped) enabledAcl(call)
+  const { acl } = call.agent
+  if (!acl.isBootstrapped) demandAclsEnabled(call)
   const { bootstrapSecret } =
     call.body.length === 0 ? { bootstrapSecret: '' } : decodeBody(call.body, BootstrapRequest, { prefix: 'Request decoding failed' })
   if (bootstrapSecret === '' && !isFromHere(call)) {
@@ -57,9 +57,9 @@ function replication(call: Call): Reply {
   })
 }
 
-async function setAgentToken(call: Call): Promise<Reply> {
-  const acl = enabledAcl(call)
-  acl.setAgentToken(call.rest, decodeBody(call.body, AgentToken, { prefix: 'Request decode failed' }).token)
+async function setAgentToken(call: LocalCall): Promise<Reply> {
+  demandAclsEnabled(call)
+  call.agent.acl.setAgentToken(call.rest, decodeBody(call.body, AgentToken, { prefix: 'Request decode failed' }).token)
   // Registers service definitions that the former token was not allowed to register.
   await call.agent.localAgent.repair()
   return empty()
@@ -95,48 +95,41 @@ function unknown(call: Call): never {
 const methods: Method[] = ['GET', 'PUT', 'POST', 'DELETE']
 
 export const aclRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/acl/bootstrap',
+  route('PUT', '/v1/acl/bootstrap', {
     body: BootstrapRequest,
     needs: needsNothing('there is no token before the first one'),
     what: 'creates the first management token, once',
     handler: bootstrap,
-  },
+  }),
   ...aclModeRoutes,
   ...aclTokenRoutes,
   ...aclPolicyRoutes,
   ...aclTemplateRoutes,
   ...aclLoginRoutes,
-  {
-    method: 'GET',
-    path: '/v1/acl/replication',
+  route('GET', '/v1/acl/replication', {
     needs: needsNothing('the answer is the same for every caller'),
     what: 'the state of ACL replication, which is always disabled',
     handler: replication,
-  },
-  ...methods.map((method): Route => ({
-    method,
-    path: '/v1/acl/*',
-    needs: method === 'GET' ? readsAcl : writesAcl,
-    what: 'refused: no such ACL endpoint',
-    handler: unknown,
-  })),
-  {
-    method: 'PUT',
-    path: '/v1/agent/token/*',
+  }),
+  ...methods.map(method =>
+    route(method, '/v1/acl/*', {
+      needs: method === 'GET' ? readsAcl : writesAcl,
+      what: 'refused: no such ACL endpoint',
+      handler: unknown,
+    }),
+  ),
+  route('PUT', '/v1/agent/token/*', {
     body: AgentToken,
     needs: permissions(({ agent }) => [{ resource: 'agent', access: 'write', name: agent.config.nodeName, always: true }]),
     what: 'sets a token that the agent itself uses',
     handler: setAgentToken,
     agentLocal: true,
-  },
-  {
-    method: 'POST',
-    path: '/v1/internal/acl/authorize',
+  }),
+  route('POST', '/v1/internal/acl/authorize', {
+    scope: 'partition',
     body: z.array(Question),
     needs: handlerDemands('a valid token, whose permissions are the answer'),
     what: 'returns the permissions of the request token',
     handler: authorize,
-  },
+  }),
 ]

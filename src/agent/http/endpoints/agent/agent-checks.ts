@@ -12,15 +12,15 @@ import { applyFilter } from '../../filter.ts'
 import { LazyList } from '../../json-text.ts'
 import { empty, json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type LocalCall } from '../../route.ts'
 import { filtered, handlerDemands, permissions } from '../../needs.ts'
 
 /** Lists this agent's checks. Their indexes are 0, because indexes exist only in the catalog. */
-export function agentChecks(call: Call): HealthCheck[] {
+export function agentChecks(call: LocalCall): HealthCheck[] {
   return [...call.agent.localAgent.checks().values()].map(check => ({ ...check, createIndex: 0, modifyIndex: 0 }))
 }
 
-async function checks(call: Call): Promise<Reply> {
+async function checks(call: LocalCall): Promise<Reply> {
   const { nodeName } = call.agent.config
   const readable = call.caller.only(agentChecks(call), ({ serviceName }) =>
     serviceName === '' ? call.caller.may('node', 'read', nodeName) : call.caller.may('service', 'read', serviceName),
@@ -35,7 +35,7 @@ async function checks(call: Call): Promise<Reply> {
   )
 }
 
-async function register(call: Call): Promise<Reply> {
+async function register(call: LocalCall): Promise<Reply> {
   const definition = decodeBody(call.body, CheckDefinition, { prefix: 'Request decode failed' })
   const { localAgent, config } = call.agent
   const authorize = () => call.caller.demandAll(registerCheckPermissions(definition, localAgent, config.nodeName))
@@ -46,18 +46,18 @@ async function register(call: Call): Promise<Reply> {
   return empty()
 }
 
-function known(call: Call): string {
+function known(call: LocalCall): string {
   if (call.agent.localAgent.check(call.rest)) return call.rest
   const id = JSON.stringify(call.rest)
   throw new MeshError('not-found', `Unknown check ID ${id}. Ensure that the check ID is passed, not the check name.`)
 }
 
-async function deregister(call: Call): Promise<Reply> {
+async function deregister(call: LocalCall): Promise<Reply> {
   await call.agent.localAgent.deregisterCheck(known(call))
   return empty()
 }
 
-function update(status: CheckStatus): (call: Call) => Promise<Reply> {
+function update(status: CheckStatus): (call: LocalCall) => Promise<Reply> {
   return async call => {
     await call.agent.localAgent.updateTtl(known(call), status, call.query.get('note'))
     return empty()
@@ -66,7 +66,7 @@ function update(status: CheckStatus): (call: Call) => Promise<Reply> {
 
 const Update = z.object({ status: z.string().default(''), output: z.string().default('') })
 
-async function updateFromBody(call: Call): Promise<Reply> {
+async function updateFromBody(call: LocalCall): Promise<Reply> {
   const { status, output } = decodeBody(call.body, Update, { prefix: 'Request decode failed' })
   if (status !== 'passing' && status !== 'warning' && status !== 'critical') throw badRequest(`Invalid check status: '${status}'`)
   await call.agent.localAgent.updateTtl(known(call), status, output)
@@ -74,66 +74,52 @@ async function updateFromBody(call: Call): Promise<Reply> {
 }
 
 export const agentCheckRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/agent/checks',
+  route('GET', '/v1/agent/checks', {
     needs: filtered,
     takes: ['filter'],
     what: 'returns the checks of this agent by id',
     handler: checks,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/check/register',
+  }),
+  route('PUT', '/v1/agent/check/register', {
     needs: handlerDemands('service:write for the service of the check, else node:write; the same for a check that it replaces'),
     body: CheckDefinition,
     what: 'registers a check for the node or a service',
     handler: register,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/check/deregister/*',
+  }),
+  route('PUT', '/v1/agent/check/deregister/*', {
     needs: permissions(localCheckWrite),
     what: 'deregisters a check',
     handler: deregister,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/check/pass/*',
+  }),
+  route('PUT', '/v1/agent/check/pass/*', {
     needs: permissions(localCheckWrite),
     takes: ['note'],
     what: 'sets a TTL check to passing',
     handler: update('passing'),
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/check/warn/*',
+  }),
+  route('PUT', '/v1/agent/check/warn/*', {
     needs: permissions(localCheckWrite),
     takes: ['note'],
     what: 'sets a TTL check to warning',
     handler: update('warning'),
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/check/fail/*',
+  }),
+  route('PUT', '/v1/agent/check/fail/*', {
     needs: permissions(localCheckWrite),
     takes: ['note'],
     what: 'sets a TTL check to critical',
     handler: update('critical'),
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/check/update/*',
+  }),
+  route('PUT', '/v1/agent/check/update/*', {
     needs: permissions(localCheckWrite),
     body: Update,
     what: 'sets the status and output of a TTL check',
     handler: updateFromBody,
     agentLocal: true,
-  },
+  }),
 ]

@@ -7,7 +7,7 @@ import type { NodeService } from '../../../../mesh/catalog/service.ts'
 import { agentChecks } from './agent-checks.ts'
 import { encodeAgentService, partitionMember } from './agent-service.ts'
 import { bytes, json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type LocalCall } from '../../route.ts'
 import { named, permission } from '../../needs.ts'
 
 interface ServiceHealth {
@@ -20,7 +20,7 @@ const codes: Record<string, number> = { passing: 200, warning: 429, critical: 50
 const severity = ['passing', 'warning', 'critical', 'maintenance']
 
 /** Combines the service's own checks and those of the node. */
-function healthOf(call: Call, service: NodeService): ServiceHealth {
+function healthOf(call: LocalCall, service: NodeService): ServiceHealth {
   const checks = agentChecks(call).filter(check => check.serviceId === service.id || check.serviceId === '')
   const status = aggregateStatus(checks)
   const wire = {
@@ -62,13 +62,13 @@ function headerText(text: string): string {
   return Buffer.from(text.replace(/\p{Cc}/gu, ' ')).toString('latin1')
 }
 
-function answer(call: Call, status: number, reason: string, value: unknown): Reply {
+function answer(call: LocalCall, status: number, reason: string, value: unknown): Reply {
   const headers = { 'X-Consul-Reason': headerText(reason) }
   const wantsText = call.query.get('format') === 'text' || (call.header('accept') ?? '').startsWith('text/plain')
   return wantsText ? bytes(reason, 'text/plain', headers, status) : json(value, headers, status)
 }
 
-function byId(call: Call): Reply {
+function byId(call: LocalCall): Reply {
   if (call.rest === '') throw new MeshError('invalid', 'Missing serviceID')
   const service = call.agent.localAgent.service(call.rest)
   if (!service) return answer(call, 404, `ServiceId ${call.rest} not found`, { AggregatedStatus: 'critical', Service: null, Checks: null })
@@ -76,7 +76,7 @@ function byId(call: Call): Reply {
   return answer(call, codes[status]!, status, wire)
 }
 
-function byName(call: Call): Reply {
+function byName(call: LocalCall): Reply {
   if (call.rest === '') throw new MeshError('invalid', 'Missing service Name')
   const all = [...call.agent.localAgent.services().values()]
     .filter(service => service.service === call.rest)
@@ -92,22 +92,18 @@ function byName(call: Call): Reply {
 }
 
 export const agentHealthRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/agent/health/service/id/*',
+  route('GET', '/v1/agent/health/service/id/*', {
     needs: permission('service', 'read', localService),
     takes: ['format'],
     what: 'returns the health of a local service, also as HTTP status',
     handler: byId,
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/health/service/name/*',
+  }),
+  route('GET', '/v1/agent/health/service/name/*', {
     needs: permission('service', 'read', named),
     takes: ['format'],
     what: 'returns the health of all local services with a name, also as HTTP status',
     handler: byName,
     agentLocal: true,
-  },
+  }),
 ]

@@ -15,18 +15,18 @@ import { reportOf } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { httpLimits } from '../../limits.ts'
 import { empty, json, noteHeader, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type LocalCall, type Call } from '../../route.ts'
 import { serverPort } from '../operator/status.ts'
 import { needsNothing, ownNode, permission } from '../../needs.ts'
 
-async function reload(call: Call): Promise<Reply> {
+async function reload(call: LocalCall): Promise<Reply> {
   const { refused, notes } = await call.agent.lifecycle.reload()
   // As in Consul, a fully successful reload has no response body.
   return Object.keys(refused).length === 0 ? empty(noteHeader(notes)) : json({ NotRegistered: refused }, noteHeader(notes))
 }
 
 /** Sends the response first, so that the client gets it before the agent stops. */
-function leave(call: Call): Reply {
+function leave(call: LocalCall): Reply {
   return {
     kind: 'stream',
     status: 200,
@@ -41,7 +41,7 @@ function leave(call: Call): Reply {
 /** Consul's default gossip ports. They are accepted so that scripts that join this agent at these ports keep working. */
 const gossipPorts = new Set([8301, 8302])
 
-function join(call: Call): Reply {
+function join(call: LocalCall): Reply {
   const { host, port } = splitHostPort(call.rest) ?? { host: call.rest, port: serverPort(call) }
   const own = host === call.agent.config.advertiseAddr || host === '127.0.0.1'
   if (own && (port === serverPort(call) || gossipPorts.has(port))) return empty()
@@ -65,7 +65,7 @@ async function forceLeave(call: Call): Promise<Reply> {
     (await call.agent.roster.forceLeave(name, call.query.has('prune'))) ||
     (await removeAgentless(call, name)) ||
     // The node may be this server or a former one. Servers are nodes of the default partition.
-    (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent.removeNode(name))))
+    (partition === defaultPartition && (name === nodeName || (await call.agent.localAgent?.removeNode(name))))
   if ((await dismissHolders(call, name)) || isRemoved) return empty(accessHeaders(reportOf(0, [], name === nodeName ? [] : await open())))
   const isExternal = call.agent.tables.node(name).value !== undefined
   const help = isExternal ? '; it is an external node: remove it with PUT /v1/catalog/deregister' : ''
@@ -78,7 +78,7 @@ async function removeAgentless({ agent, unfiltered }: Call, name: string): Promi
   return (await agent.lostProxies.forget(name)) || (node !== undefined && isProxyNode(node))
 }
 
-function monitor(call: Call): Reply {
+function monitor(call: LocalCall): Reply {
   const asked = call.query.get('loglevel')
   const least = logLevel(asked === '' ? 'info' : asked)
   if (least === undefined) throw badRequest(`Unknown log level: ${asked}`)
@@ -125,67 +125,54 @@ function disk(): unknown {
 }
 
 export const agentLifecycleRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/agent/reload',
+  route('PUT', '/v1/agent/reload', {
     needs: permission('agent', 'write', ownNode),
     withoutServer: 'meanwhile, the user of the agent can reload it by a signal: kill -HUP PID, or systemctl reload UNIT',
     what: 'reloads the configuration',
     handler: reload,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/leave',
+  }),
+  route('PUT', '/v1/agent/leave', {
     needs: permission('agent', 'write', ownNode),
     what: 'shuts this agent down gracefully',
     handler: leave,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/join/*',
+  }),
+  route('PUT', '/v1/agent/join/*', {
     needs: permission('agent', 'write', ownNode),
     takes: ['wan'],
     what: 'succeeds only for the address of this agent: there is no gossip',
     handler: join,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/force-leave/*',
+  }),
+  route('PUT', '/v1/agent/force-leave/*', {
+    scope: 'partition',
     needs: permission('operator', 'write'),
     takes: ['prune'],
     what: 'removes a lost node with its services and checks',
     handler: forceLeave,
     agentLocal: true,
     relayed: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/monitor',
+  }),
+  route('GET', '/v1/agent/monitor', {
     needs: permission('agent', 'read', ownNode),
     takes: ['loglevel', 'logjson'],
     what: 'streams the log of this agent; ?loglevel=, ?logjson',
     handler: monitor,
     agentLocal: true,
     plain: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/host',
+  }),
+  route('GET', '/v1/agent/host', {
     needs: permission('operator', 'read'),
     what: 'returns information about the host of this agent',
     handler: host,
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: '/debug/pprof/*',
+  }),
+  route('GET', '/debug/pprof/*', {
     needs: needsNothing('the endpoint does not exist'),
     what: 'not available: always 404',
     handler: () => empty({}, 404),
     agentLocal: true,
     unregistered: true,
-  },
+  }),
 ]

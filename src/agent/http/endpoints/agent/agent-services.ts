@@ -16,11 +16,11 @@ import { LazyList } from '../../json-text.ts'
 import { empty, json, noteHeader, type Reply, text } from '../../reply.ts'
 import { registrationNotes } from '../../../../mesh/validation/registration-notes.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type LocalCall } from '../../route.ts'
 import { filtered, handlerDemands, permission } from '../../needs.ts'
 import { reregistrationNotes } from '../../../../mesh/validation/reregistration-notes.ts'
 
-async function services(call: Call): Promise<Reply> {
+async function services(call: LocalCall): Promise<Reply> {
   const { localAgent, config } = call.agent
   const readable = call.caller.only([...localAgent.services().values()], each => call.caller.may('service', 'read', each.service))
   const selected = await applyFilter(call.query, NodeService, readable)
@@ -34,7 +34,7 @@ async function services(call: Call): Promise<Reply> {
 }
 
 /** Returns one local service. With `?hash=`, blocks until the service's ContentHash differs from that value. */
-async function service(call: Call): Promise<Reply> {
+async function service(call: LocalCall): Promise<Reply> {
   const { localAgent, config } = call.agent
   const tables = call.unfiltered
   const { hash, waitMs } = hashParams(call)
@@ -55,7 +55,7 @@ interface Registered {
 }
 
 /** Adds the `envoy_*` keys of proxy-defaults to a proxy's config, because `consul connect envoy` builds its bootstrap from this response. */
-async function withEnvoyKeys(service: Registered, call: Call): Promise<Registered> {
+async function withEnvoyKeys(service: Registered, call: LocalCall): Promise<Registered> {
   const central = service.Kind ? Object.entries((await call.agent.centralConfig(call.token)) ?? {}) : []
   const keys = central.filter(([name]) => name.startsWith('envoy_'))
   return keys.length === 0
@@ -63,7 +63,7 @@ async function withEnvoyKeys(service: Registered, call: Call): Promise<Registere
     : { ...service, Proxy: { ...service.Proxy, Config: { ...Object.fromEntries(keys), ...service.Proxy?.Config } } }
 }
 
-async function register(call: Call): Promise<Reply> {
+async function register(call: LocalCall): Promise<Reply> {
   const definition = decodeBody(call.body, ServiceDefinition, { prefix: 'Request decode failed' })
   const { localAgent, config } = call.agent
   const authorize = () => call.caller.demandAll(registerServicePermissions(definition, localAgent, config.nodeName))
@@ -93,19 +93,19 @@ function leftCheckNote(id: string): string {
   return `its earlier check ${JSON.stringify(id)} remains and affects its health; to remove it, deregister the service first, or use ?replace-existing-checks`
 }
 
-function known(call: Call): string {
+function known(call: LocalCall): string {
   if (call.rest === '') throw badRequest('Missing service ID')
   if (call.agent.localAgent.service(call.rest)) return call.rest
   const id = JSON.stringify(call.rest)
   throw new MeshError('not-found', `Unknown service ID ${id}. Ensure that the service ID is passed, not the service name.`)
 }
 
-async function deregister(call: Call): Promise<Reply> {
+async function deregister(call: LocalCall): Promise<Reply> {
   await call.agent.localAgent.deregisterService(known(call))
   return empty()
 }
 
-async function maintenance(call: Call): Promise<Reply> {
+async function maintenance(call: LocalCall): Promise<Reply> {
   if (call.rest === '') throw badRequest('Missing service ID')
   const enable = enableParam(call.query)
   await call.agent.localAgent.setServiceMaintenance(known(call), enable, call.query.get('reason') || undefined)
@@ -113,27 +113,21 @@ async function maintenance(call: Call): Promise<Reply> {
 }
 
 export const agentServiceRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/agent/services',
+  route('GET', '/v1/agent/services', {
     needs: filtered,
     takes: ['filter'],
     what: 'returns the services of this agent by id',
     handler: services,
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/service/*',
+  }),
+  route('GET', '/v1/agent/service/*', {
     needs: permission('service', 'read', localService),
     takes: ['hash', 'wait'],
     what: 'returns a service of this agent; ?hash= waits for a change',
     handler: service,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/service/register',
+  }),
+  route('PUT', '/v1/agent/service/register', {
     needs: handlerDemands(
       'service:write for the service, for the one it replaces, and for the one it is a proxy of; write for the owner of each check that it replaces',
     ),
@@ -142,22 +136,18 @@ export const agentServiceRoutes: Route[] = [
     what: 'registers a service with its sidecar and checks',
     handler: register,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/service/deregister/*',
+  }),
+  route('PUT', '/v1/agent/service/deregister/*', {
     needs: permission('service', 'write', localService),
     what: 'deregisters a service',
     handler: deregister,
     agentLocal: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/service/maintenance/*',
+  }),
+  route('PUT', '/v1/agent/service/maintenance/*', {
     needs: permission('service', 'write', localService),
     takes: ['enable', 'reason'],
     what: 'switches the maintenance mode of a service',
     handler: maintenance,
     agentLocal: true,
-  },
+  }),
 ]

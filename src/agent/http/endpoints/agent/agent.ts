@@ -8,7 +8,7 @@ import { metrics, metricsStream } from './metrics.ts'
 import { consulVersion } from '../../parts.ts'
 import { empty, json, type Reply } from '../../reply.ts'
 import { parseBool, type Query } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type LocalCall, isAtServer, type ServerCall } from '../../route.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { type AgentProblem, agentProblemsPath, notifyTestPath } from '../../../../wire/status.ts'
 import { type HookFailure, hookProblem } from '../../../diagnostics/notified-problems.ts'
@@ -19,7 +19,7 @@ import { filtered, needsNothing, ownNode, permission } from '../../needs.ts'
 
 /** Consul's placeholder for an unknown build date. */
 const buildDate = '1970-01-01T00:00:01Z'
-function self(call: Call): Reply {
+function self(call: LocalCall): Reply {
   const { config, localAgent } = call.agent
   const { isServer } = config
   const ports = config.ports
@@ -42,7 +42,7 @@ function self(call: Call): Reply {
     },
     DebugConfig: debugConfig(call),
     Coord: ownCoordinate(call),
-    Member: encode(Member, isServer ? ownMember(call) : clientMember(call)),
+    Member: encode(Member, isAtServer(call) ? ownMember(call) : clientMember(call)),
     Stats: {
       agent: {
         check_monitors: String(checks.filter(check => check.type !== 'ttl' && check.type !== '').length),
@@ -52,7 +52,7 @@ function self(call: Call): Reply {
       },
       build: { prerelease: '', revision: '', version: consulVersion, version_metadata: `isthmus ${config.version}` },
       runtime: { arch: arch(), cpu_count: String(cpus().length), os: platform(), version: `node ${process.version}` },
-      ...(isServer ? serverStats(call) : clientStats(call)),
+      ...(isAtServer(call) ? serverStats(call) : clientStats(call)),
     },
     Meta: { 'consul-network-segment': '', 'consul-version': consulVersion, ...config.nodeMeta },
     ...(hasGrpc
@@ -67,7 +67,7 @@ function self(call: Call): Reply {
   })
 }
 
-function serverStats(call: Call): object {
+function serverStats(call: ServerCall): object {
   const { acl, tables, roster, servers } = call.agent
   const list = servers.list().value
   const configuration = list.map(each => `{Suffrage:Voter ID:${each.id} Address:${addressOf(call, each)}}`).join(' ')
@@ -96,7 +96,7 @@ function serverStats(call: Call): object {
 }
 
 /** The `Stats` of a client agent, which knows its servers but no other members. */
-function clientStats({ agent }: Call): object {
+function clientStats({ agent }: LocalCall): object {
   const problem = agent.storeProblem?.()
   return {
     consul: { acl: agent.acl.mode === 'off' ? 'disabled' : 'enabled', known_servers: '1', server: 'false' },
@@ -105,7 +105,7 @@ function clientStats({ agent }: Call): object {
 }
 
 /** Builds `DebugConfig` with only the settings that known clients read. Never add directories, keys or tokens. */
-function debugConfig(call: Call): unknown {
+function debugConfig(call: LocalCall): unknown {
   const { config, acl } = call.agent
   const { ports, advertiseAddr } = config
   return {
@@ -153,12 +153,12 @@ export function enableParam(query: Query): boolean {
   return enable
 }
 
-async function maintenance(call: Call): Promise<Reply> {
+async function maintenance(call: LocalCall): Promise<Reply> {
   await call.agent.localAgent.setNodeMaintenance(enableParam(call.query), call.query.get('reason') || undefined)
   return empty()
 }
 
-async function problems({ agent }: Call): Promise<Reply> {
+async function problems({ agent }: LocalCall): Promise<Reply> {
   const { config, resolver, acl } = agent
   // The webhooks of a server are among the cluster's problems.
   const ofHooks = config.isServer ? [] : hookProblems(agent.notifier.failures)
@@ -174,73 +174,58 @@ function hookProblems(failures: readonly HookFailure[]): AgentProblem[] {
 }
 
 export const agentRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/agent/self',
+  route('GET', '/v1/agent/self', {
     needs: permission('agent', 'read', ownNode),
     what: 'returns the configuration and state of this agent',
     handler: self,
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: agentProblemsPath,
+  }),
+  route('GET', agentProblemsPath, {
     needs: permission('agent', 'read', ownNode),
     what: 'lists the warnings about this agent alone, such as a DNS server without a token',
     handler: problems,
     agentLocal: true,
-  },
-  {
-    method: 'POST',
-    path: notifyTestPath,
+  }),
+  route('POST', notifyTestPath, {
     needs: permission('agent', 'write', ownNode),
     what: "calls this agent's webhooks, and lists those that fail",
     handler: async ({ agent }) => json(hookProblems(await agent.notifier.test())),
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/version',
+  }),
+  route('GET', '/v1/agent/version', {
     needs: needsNothing('the version is public'),
     what: 'returns the version of the API',
     handler: version,
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/members',
+  }),
+  route('GET', '/v1/agent/members', {
+    scope: 'partition',
     needs: filtered,
     takes: ['wan', 'segment', 'filter'],
     what: 'lists the members of the cluster: the servers, and the nodes whose agents joined it',
     handler: members,
     agentLocal: true,
     relayed: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/agent/maintenance',
+  }),
+  route('PUT', '/v1/agent/maintenance', {
     needs: permission('node', 'write', ownNode),
     takes: ['enable', 'reason'],
     what: 'switches the maintenance mode of this node',
     handler: maintenance,
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/metrics',
+  }),
+  route('GET', '/v1/agent/metrics', {
     needs: permission('agent', 'read', ownNode),
     takes: ['format'],
     what: 'returns metrics as JSON; ?format=prometheus for Prometheus text',
     handler: metrics,
     agentLocal: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/metrics/stream',
+  }),
+  route('GET', '/v1/agent/metrics/stream', {
     needs: permission('agent', 'read', ownNode),
     what: 'returns metrics as JSON every ten seconds',
     handler: metricsStream,
     agentLocal: true,
     plain: true,
-  },
+  }),
 ]

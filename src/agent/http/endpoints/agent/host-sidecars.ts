@@ -7,17 +7,21 @@ import { hostSidecarsPath, type HostSidecar } from '../../../../wire/host-sideca
 import { blockUntil, hashParams } from '../../blocking.ts'
 import { filtered } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { route, type LocalCall, isAtServer } from '../../route.ts'
 
-async function hostSidecars(call: Call): Promise<Reply> {
-  const { localAgent, config, ca } = call.agent
+async function hostSidecars(call: LocalCall): Promise<Reply> {
+  const { localAgent, config } = call.agent
   const known = hashParams(call)
   const read = () => {
     const all = [...localAgent.services().values()].filter(each => each.kind === 'connect-proxy')
     const readable = call.caller.only(all, each => call.caller.may('service', 'read', each.service))
     const maxConnections = Number(config.nodeMeta[maxConnectionsMeta]) || undefined
     const sidecars = readable.map(each => ({ ...entryOf(each, config.advertiseAddr), maxConnections }))
-    const list = { trustDomain: config.isServer ? ca.trustDomain : undefined, isComplete: readable.length === all.length, sidecars }
+    const list = {
+      trustDomain: isAtServer(call) ? call.agent.ca.trustDomain : undefined,
+      isComplete: readable.length === all.length,
+      sidecars,
+    }
     const hash = createHash('sha256').update(JSON.stringify(list)).digest('hex')
     return { ...call.unfiltered.nodeServices(config.nodeName), value: { ...list, hash } }
   }
@@ -37,12 +41,10 @@ function entryOf(service: NodeService, address: string): HostSidecar {
   }
 }
 
-export const hostSidecarsRoute: Route = {
-  method: 'GET',
-  path: hostSidecarsPath,
+export const hostSidecarsRoute = route('GET', hostSidecarsPath, {
   needs: filtered,
   takes: ['hash', 'wait'],
   what: 'lists the sidecars of this agent for `sidecar --all`; ?hash= waits for a change',
   handler: hostSidecars,
   agentLocal: true,
-}
+})

@@ -21,7 +21,7 @@ import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { LazyList } from '../../json-text.ts'
 import { cacheHeaders, json, noteHeader, type Reply } from '../../reply.ts'
 import { checkDatacenter, decodeBody, refusePeer } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { importedNodes, instancesOf } from '../ui/ui-summary.ts'
 import { filtered, handlerDemands, named, needsNothing, permission } from '../../needs.ts'
 import { reregistrationNotes } from '../../../../mesh/validation/reregistration-notes.ts'
@@ -203,91 +203,79 @@ function virtualIps(): never {
 }
 
 export const catalogRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/catalog/register',
+  route('PUT', '/v1/catalog/register', {
+    scope: 'partition',
     needs: handlerDemands('node:write and service:write for what the request changes'),
     body: Registration,
     what: 'registers a node, with a service or checks',
     handler: register,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/catalog/deregister',
+  }),
+  route('PUT', '/v1/catalog/deregister', {
+    scope: 'partition',
     needs: handlerDemands('node:write, or service:write for the service'),
     body: Deregistration,
     what: 'deregisters a node, or a service or check on it',
     handler: deregister,
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/datacenters',
+  }),
+  route('GET', '/v1/catalog/datacenters', {
     needs: needsNothing('the datacenter is part of every DNS name'),
     takes: ['cached'],
     what: 'lists datacenters: only this one; peers are not datacenters',
     handler: datacenters,
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/nodes',
+  }),
+  route('GET', '/v1/catalog/nodes', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'near', 'node-meta', 'peer'],
     what: 'lists nodes; ?peer= for those of a peer',
     handler: nodes,
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/services',
+  }),
+  route('GET', '/v1/catalog/services', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'node-meta', 'cached', 'peer'],
     what: 'lists the names and tags of services',
     handler: services,
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/service/*',
+  }),
+  route('GET', '/v1/catalog/service/*', {
+    scope: 'exports',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'near', 'node-meta', 'tag', 'cached', 'peer'],
     what: 'lists the instances of a service',
     handler: serviceList((tables, name, peer) => tables.instances(name, peer)),
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/connect/*',
+  }),
+  route('GET', '/v1/catalog/connect/*', {
+    scope: 'exports',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'near', 'node-meta', 'tag', 'cached', 'peer'],
     what: 'lists the mesh endpoints of a service: its sidecars and native instances',
     handler: serviceList((tables, name, peer) => tables.connectInstances(name, peer)),
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/node/*',
+  }),
+  route('GET', '/v1/catalog/node/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'peer'],
     what: 'returns a node with its services by id',
     handler: node,
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/node-services/*',
+  }),
+  route('GET', '/v1/catalog/node-services/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'peer'],
     what: 'returns a node with its services as a list',
     handler: nodeServices,
-  },
-  {
-    method: 'GET',
-    path: '/v1/catalog/gateway-services/*',
+  }),
+  route('GET', '/v1/catalog/gateway-services/*', {
+    scope: 'partition',
     needs: permission('service', 'read', named),
     takes: ['index', 'wait'],
     what: 'lists the services of an ingress or terminating gateway',
     handler: servicesOfGateway,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/service-virtual-ip',
+  }),
+  route('PUT', '/v1/internal/service-virtual-ip', {
+    scope: 'partition',
     needs: permission('mesh', 'write'),
     what: 'not supported: virtual addresses cannot be set manually',
     handler: virtualIps,
-  },
+  }),
 ]

@@ -9,7 +9,7 @@ import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { empty, json, metaHeaders, type Reply } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route, type CommonCall } from '../../route.ts'
 import { filtered, handlerDemands, named, needsNothing, permission } from '../../needs.ts'
 
 const dimensions = 8
@@ -55,15 +55,14 @@ function known(call: Call): Coordinate[] {
     .filter(each => each !== undefined)
 }
 
-function coordinateOf(call: Call, node: string): Coordinate | undefined {
+function coordinateOf(call: CommonCall, node: string): Coordinate | undefined {
   const { coordinates, config, servers } = call.agent
-  // `servers` is undefined on a client agent.
   const isAgent = node === config.nodeName || (servers?.list().value ?? []).some(each => each.node === node)
   return coordinates.of(node) ?? (isAgent ? { node, segment: '', coord: origin } : undefined)
 }
 
 /** The coordinate in GET /v1/agent/self. */
-export function ownCoordinate(call: Call): unknown {
+export function ownCoordinate(call: CommonCall): unknown {
   return encode(Coordinate.shape.coord, coordinateOf(call, call.agent.config.nodeName)!.coord)
 }
 
@@ -111,38 +110,33 @@ function update(call: Call): Reply {
 }
 
 export const coordinateRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/coordinate/datacenters',
+  route('GET', '/v1/coordinate/datacenters', {
     needs: needsNothing('the list of servers is public'),
     what: 'returns the network coordinates of the servers',
     handler: datacenters,
-  },
-  {
-    method: 'GET',
-    path: '/v1/coordinate/nodes',
+  }),
+  route('GET', '/v1/coordinate/nodes', {
+    scope: 'partition',
     atLeader: true,
     needs: filtered,
     takes: ['index', 'wait'],
     what: 'returns the network coordinates of all nodes',
     handler: nodes,
-  },
-  {
-    method: 'GET',
-    path: '/v1/coordinate/node/*',
+  }),
+  route('GET', '/v1/coordinate/node/*', {
+    scope: 'partition',
     atLeader: true,
     needs: permission('node', 'read', named),
     takes: ['index', 'wait'],
     what: 'returns the network coordinate of a node',
     handler: node,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/coordinate/update',
+  }),
+  route('PUT', '/v1/coordinate/update', {
+    scope: 'partition',
     atLeader: true,
     needs: handlerDemands('node:write'),
     body: Coordinate,
     what: 'sets the network coordinate of a node',
     handler: update,
-  },
+  }),
 ]

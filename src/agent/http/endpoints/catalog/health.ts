@@ -19,7 +19,7 @@ import { LazyList } from '../../json-text.ts'
 import { json, metaHeaders, type Reply } from '../../reply.ts'
 import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { parseBool, type Query } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { importedNodes } from '../ui/ui-summary.ts'
 import { askedGroup, groupInstances, type MemberInstances, type ReadInstances } from './group-instances.ts'
 import { type Asked, filtered, permission } from '../../needs.ts'
@@ -135,9 +135,8 @@ function ingress(call: Call): Promise<Reply> {
 }
 
 export const healthRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/health/service/*',
+  route('GET', '/v1/health/service/*', {
+    scope: 'exports',
     needs: filtered,
     takes: ['index', 'wait', 'peer', 'sg', 'tag', 'passing', 'near', 'node-meta', 'filter', 'cached'],
     what: 'lists instances of a service with their checks; ?peer= or ?sg= for those of a peer or a group',
@@ -145,10 +144,9 @@ export const healthRoutes: Route[] = [
       (tables, name, peer) => tables.instances(name, peer),
       name => name,
     ),
-  },
-  {
-    method: 'GET',
-    path: '/v1/health/connect/*',
+  }),
+  route('GET', '/v1/health/connect/*', {
+    scope: 'exports',
     needs: permission('service', 'read', ownService),
     takes: ['index', 'wait', 'peer', 'sg', 'tag', 'passing', 'near', 'node-meta', 'filter', 'cached'],
     what: 'lists the mesh endpoints of a service with their checks; ?peer= for the gateways of a peer',
@@ -156,18 +154,16 @@ export const healthRoutes: Route[] = [
       (tables, name, peer) => tables.connectInstances(name, peer),
       name => `${name}${sidecarSuffix}`,
     ),
-  },
-  {
-    method: 'GET',
-    path: '/v1/health/ingress/*',
+  }),
+  route('GET', '/v1/health/ingress/*', {
+    scope: 'partition',
     needs: permission('service', 'read', ownService),
     takes: ['index', 'wait', 'passing', 'near', 'node-meta', 'filter', 'cached'],
     what: 'lists registered ingress gateways that expose a service',
     handler: ingress,
-  },
-  {
-    method: 'GET',
-    path: '/v1/health/node/*',
+  }),
+  route('GET', '/v1/health/node/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'peer'],
     what: 'lists the checks of a node',
@@ -176,10 +172,9 @@ export const healthRoutes: Route[] = [
       (tables, name) => tables.checksOfNode(name),
       (check, name) => isSame(check.node, name),
     ),
-  },
-  {
-    method: 'GET',
-    path: '/v1/health/checks/*',
+  }),
+  route('GET', '/v1/health/checks/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'node-meta', 'near', 'peer'],
     what: 'lists the checks of a service',
@@ -188,10 +183,9 @@ export const healthRoutes: Route[] = [
       (tables, name) => tables.checksOfService(name),
       (check, name) => isSame(check.serviceName, name),
     ),
-  },
-  {
-    method: 'GET',
-    path: '/v1/health/state/*',
+  }),
+  route('GET', '/v1/health/state/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter', 'node-meta', 'near', 'peer'],
     what: 'lists checks with a status; any for all',
@@ -200,5 +194,5 @@ export const healthRoutes: Route[] = [
       (tables, state) => tables.checksInState(state),
       (check, state) => state === 'any' || check.status === state,
     ),
-  },
+  }),
 ]

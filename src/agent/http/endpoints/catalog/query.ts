@@ -16,7 +16,7 @@ import { encodeInstance } from '../../encoding.ts'
 import { LazyList } from '../../json-text.ts'
 import { empty, failedMeta, json, type Reply, text } from '../../reply.ts'
 import { decodeBody, parseBool } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { queryMeta, tagless } from '../kv/txn.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../../needs.ts'
 
@@ -186,56 +186,56 @@ function explain(call: Call): Reply {
 }
 
 export const queryRoutes: Route[] = [
-  { method: 'GET', path: '/v1/query', needs: filtered, takes: ['index', 'wait'], what: 'lists prepared queries', handler: list },
-  {
-    method: 'POST',
-    path: '/v1/query',
+  route('GET', '/v1/query', {
+    scope: 'partition',
+    needs: filtered,
+    takes: ['index', 'wait'],
+    what: 'lists prepared queries',
+    handler: list,
+  }),
+  route('POST', '/v1/query', {
+    scope: 'partition',
     needs: handlerDemands('query:write for the name'),
     body: PreparedQuery,
     what: 'creates a prepared query',
     handler: create,
-  },
-  {
-    method: 'GET',
-    path: '/v1/query/:id',
+  }),
+  route('GET', '/v1/query/:id', {
+    scope: 'partition',
     needs: permissions(queryRead),
     takes: ['index', 'wait'],
     what: 'returns a prepared query, in a list',
     handler: read,
     ownOptions: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/query/:id',
+  }),
+  route('PUT', '/v1/query/:id', {
+    scope: 'partition',
     needs: permission('query', 'write', storedName),
     body: PreparedQuery,
     what: 'updates a prepared query',
     handler: update,
     ownOptions: true,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/query/:id',
+  }),
+  route('DELETE', '/v1/query/:id', {
+    scope: 'partition',
     needs: permission('query', 'write', storedName),
     what: 'deletes a prepared query',
     handler: remove,
     ownOptions: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/query/:id/execute',
+  }),
+  route('GET', '/v1/query/:id/execute', {
+    scope: 'partition',
     needs: filtered,
     takes: ['limit', 'near', 'connect', 'cached'],
     what: 'executes a prepared query: returns instances from here, or from the first failover target with any',
     handler: execute,
     ownOptions: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/query/:id/explain',
+  }),
+  route('GET', '/v1/query/:id/explain', {
+    scope: 'partition',
     needs: handlerDemands('query:read for the name'),
     what: 'returns the query that a name or template resolves to',
     handler: explain,
     ownOptions: true,
-  },
+  }),
 ]

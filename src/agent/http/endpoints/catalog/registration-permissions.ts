@@ -16,6 +16,7 @@ import type { Tables } from '../../../catalog/tables/tables.ts'
 import type { LocalAgent } from '../../../local/local-agent.ts'
 import { sidecarCheckIds } from '../../../../mesh/catalog/sidecar-service.ts'
 import type { Asked } from '../../needs.ts'
+import type { LocalParts } from '../../parts.ts'
 
 export const writeService = (name: string): Permission => ({ resource: 'service', access: 'write', name })
 export const writeNode = (name: string): Permission => ({ resource: 'node', access: 'write', name })
@@ -27,12 +28,12 @@ function writeCheck({ serviceId, serviceName }: Owned, node: string): Permission
 }
 
 /** The name of the local service with the id in the path; undefined if there is none. */
-export function localService({ agent, rest }: Asked): string | undefined {
+export function localService({ agent, rest }: Asked<LocalParts>): string | undefined {
   return agent.localAgent.service(rest)?.service
 }
 
 /** The permission to change the local check in the path; none if it does not exist. */
-export function localCheckWrite({ agent, rest }: Asked): Permission[] {
+export function localCheckWrite({ agent, rest }: Asked<LocalParts>): Permission[] {
   const check = agent.localAgent.check(rest)
   return check === undefined ? [] : [writeCheck(check, agent.config.nodeName)]
 }

@@ -4,7 +4,7 @@ import type { HealthCheck } from '../../../../mesh/catalog/check.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import type { NodeService } from '../../../../mesh/catalog/service.ts'
 import { registrantOf, withAddressMark } from '../../registrant.ts'
-import type { Call } from '../../route.ts'
+import type { Call, CommonCall, LocalCall } from '../../route.ts'
 
 export const registrationQuota = {
   /** Maximum JSON size of all instances of the service, with their nodes and checks. */
@@ -17,7 +17,7 @@ export const registrationQuota = {
 const lengths = new WeakMap<object, number>()
 
 /** Throws if the request adds to a service that has used up its quota. The replaced instance does not count. */
-function demandCatalogRoom(call: Call, node: string, { service: name, id }: Partial<NodeService>): void {
+function demandCatalogRoom(call: CommonCall, node: string, { service: name, id }: Partial<NodeService>): void {
   if (!name || registrantOf(call, node).hasNodeWrite) return
   let bytes = call.body.length
   for (const each of call.unfiltered.instances(name).value) {
@@ -44,7 +44,7 @@ export function admitted<S extends Partial<NodeService>>(call: Call, node: strin
  * Throws if a registration at this agent exceeds the catalog quota or the per-agent limits. `checkIds` are the checks that the request
  * writes.
  */
-export function demandAgentRoom(call: Call, service: NodeService, checkIds: readonly string[]): void {
+export function demandAgentRoom(call: LocalCall, service: NodeService, checkIds: readonly string[]): void {
   const { localAgent, config } = call.agent
   if (registrantOf(call, config.nodeName).hasNodeWrite) return
   demandCatalogRoom(call, config.nodeName, service)

@@ -12,14 +12,14 @@ import { isScriptCheck } from '../../../../mesh/catalog/registration.ts'
 import type { NodeService } from '../../../../mesh/catalog/service.ts'
 import { dialAddress, type Sidecar } from '../../../../mesh/catalog/sidecar-service.ts'
 import { registrantOf, withAddressMark, type Registrant } from '../../registrant.ts'
-import type { Call } from '../../route.ts'
+import type { LocalCall } from '../../route.ts'
 import { writeNode } from './registration-permissions.ts'
 
 /**
  * Returns the instance and checks to store. Throws `permission-denied` if they would make this host connect to any address but the
  * registrant's.
  */
-export function confineInstance(call: Call, { service: given, checks }: Sidecar): Sidecar {
+export function confineInstance(call: LocalCall, { service: given, checks }: Sidecar): Sidecar {
   const { nodeName, advertiseAddr } = call.agent.config
   const registrant = registrantOf(call, nodeName)
   const service = withAddressMark(given, advertiseAddr, registrant)
@@ -40,7 +40,7 @@ export function confineInstance(call: Call, { service: given, checks }: Sidecar)
  * Restricts a check to the registrant's address. IP addresses are verified here; host names and redirects are verified each time the check
  * runs.
  */
-export function confineCheck(call: Call, check: CheckDefinition): CheckDefinition {
+export function confineCheck(call: LocalCall, check: CheckDefinition): CheckDefinition {
   const registrant = registrantOf(call, call.agent.config.nodeName)
   if (registrant.hasNodeWrite || registrant.isLocal) return check
   if (isScriptCheck(check)) refuse(call, registrant, "its check would run a program on the agent's host; use an HTTP or TTL check")
@@ -65,7 +65,7 @@ function hostsOf({ http, tcp, udp, grpc, h2ping }: CheckDefinition): string[] {
 /**
  * Returns what makes a sidecar unsafe to run on this host, if anything. Fields are allowlisted, so that a new field is refused by default.
  */
-function problemOfSidecar({ proxy, port = 0, socketPath }: NodeService, { address }: Registrant, { agent }: Call): string | undefined {
+function problemOfSidecar({ proxy, port = 0, socketPath }: NodeService, { address }: Registrant, { agent }: LocalCall): string | undefined {
   const { localServiceAddress = '127.0.0.1', mode, ...rest } = proxy
   if (!isSameAddress(localServiceAddress, address)) return `the app at ${localServiceAddress}`
   if (socketPath || !agent.localAgent.isSidecarPort(port)) return 'a port or socket that the agent has not chosen'
@@ -80,7 +80,7 @@ function hasOnly(members: object, allowed: readonly string[]): boolean {
   return Object.entries(members).every(([name, value]) => allowed.includes(name) || isEmpty(value))
 }
 
-function refuse({ caller, agent }: Call, { address }: Registrant, problem: string): never {
+function refuse({ caller, agent }: LocalCall, { address }: Registrant, problem: string): never {
   const { message } = caller.refusal([writeNode(agent.config.nodeName)])!
   const from = address ? `another host (${address})` : 'a proxy, which hides its address'
   throw new MeshError('permission-denied', `${message}, which this registration needs: it comes from ${from}, and ${problem}`)

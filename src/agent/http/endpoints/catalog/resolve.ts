@@ -15,7 +15,7 @@ import { peerProtocol } from '../../../snapshots/upstreams.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 
 function resolve({ agent, caller, query, unfiltered }: Call): ResolvedName {
   const host = query.get('host')
@@ -45,9 +45,7 @@ function protocolOf({ service, peer, partition }: UpstreamName, tables: Snapshot
   return (partition === undefined ? tables : tables.foreign(partition)).protocol(service).value
 }
 
-export const resolveRoute: Route = {
-  method: 'GET',
-  path: resolvePath,
+export const resolveRoute = route('GET', resolvePath, {
   scope: 'partition',
   needs: permissions((_, caller) =>
     mayReadImported(caller.authorizer)
@@ -60,4 +58,4 @@ export const resolveRoute: Route = {
   takes: ['host'],
   what: 'returns the service behind a mesh name, an imported host name or a virtual address',
   handler: call => json(resolve(call)),
-}
+})

@@ -29,7 +29,7 @@ import { parseJson } from '../../json.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
 import { uintParam } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { type Asked, handlerDemands, permissions } from '../../needs.ts'
 import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
 
@@ -172,29 +172,26 @@ function entryDelete(asked: Asked): Permission[] {
 }
 
 export const configRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/config',
+  route('PUT', '/v1/config', {
+    scope: 'partition',
     needs: handlerDemands('service:write, intentions:write or mesh:write, by the kind of the entry'),
     takes: ['cas'],
     body: z.record(z.string(), z.unknown()),
     what: 'writes a config entry; ?cas= only if its index is unchanged',
     handler: write,
-  },
-  {
-    method: 'GET',
-    path: '/v1/config/*',
+  }),
+  route('GET', '/v1/config/*', {
+    scope: 'partition',
     needs: permissions(entryRead),
     takes: ['index', 'wait', 'filter'],
     what: 'returns a config entry by kind and name, or lists those of a kind',
     handler: read,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/config/*',
+  }),
+  route('DELETE', '/v1/config/*', {
+    scope: 'partition',
     needs: permissions(entryDelete),
     takes: ['cas'],
     what: 'deletes a config entry; ?cas= only if its index is unchanged',
     handler: remove,
-  },
+  }),
 ]

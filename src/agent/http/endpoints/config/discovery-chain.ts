@@ -9,7 +9,7 @@ import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { parseJson } from '../../json.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { named, permission } from '../../needs.ts'
 
 const gatewayModes = new Set(['', 'none', 'local', 'remote'])
@@ -57,14 +57,13 @@ const what = 'compiles the discovery chain of a service; ?compile-dc= as seen fr
 const takes = ['index', 'wait', 'cached', 'compile-dc'] as const
 
 export const discoveryChainRoutes: Route[] = [
-  { method: 'GET', path: '/v1/discovery-chain/*', needs: permission('service', 'read', named), takes, what, handler: chain },
-  {
-    method: 'POST',
-    path: '/v1/discovery-chain/*',
+  route('GET', '/v1/discovery-chain/*', { scope: 'partition', needs: permission('service', 'read', named), takes, what, handler: chain }),
+  route('POST', '/v1/discovery-chain/*', {
+    scope: 'partition',
     needs: permission('service', 'read', named),
     takes,
     body: ChainOverrides,
     what: `${what}, with overrides`,
     handler: chain,
-  },
+  }),
 ]

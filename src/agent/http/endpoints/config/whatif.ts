@@ -17,7 +17,7 @@ import { badRequest } from '../../errors.ts'
 import { handlerDemands } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
 import { observedServices } from '../../../catalog/observed-services.ts'
 import { protocolNotes } from './protocol-notes.ts'
@@ -113,13 +113,12 @@ function nameOf({ kind, name }: { kind: string; name: string }): EntryName {
 }
 
 export const whatifRoutes: Route[] = [
-  {
-    method: 'POST',
-    path: '/v1/isthmus/whatif',
+  route('POST', '/v1/isthmus/whatif', {
+    scope: 'partition',
     needs: handlerDemands('what writing or deleting the entries needs'),
     body: Change,
     what: 'lists the calls that would get a different result if config entries were written or deleted',
     isBlocked: prefixes => prefixes.some(prefix => '/v1/config'.startsWith(prefix)),
     handler: preview,
-  },
+  }),
 ]

@@ -10,7 +10,7 @@ import { entriesTo } from '../../../catalog/entries/intention-entries.ts'
 import { badRequest } from '../../errors.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
 import { partitionOf } from '../../../../mesh/names/partition-name.ts'
 import { callingPartitions } from '../../../catalog/partition-exports.ts'
@@ -66,14 +66,13 @@ function reasonOf(intention: Intention): string {
 }
 
 export const authorizeRoutes: Route[] = [
-  {
-    method: 'POST',
-    path: '/v1/agent/connect/authorize',
+  route('POST', '/v1/agent/connect/authorize', {
+    scope: 'partition',
     needs: handlerDemands('service:write for the target'),
     body: Request,
     what: 'checks whether the owner of a certificate may connect to a service',
     handler: authorize,
     agentLocal: true,
     relayed: true,
-  },
+  }),
 ]

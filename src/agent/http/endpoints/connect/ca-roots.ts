@@ -13,17 +13,17 @@ import {
 import { isDialer } from '../../../peering/peer-streams.ts'
 import { absentParties, reportRoots, partitionsOf } from '../../access/roots.ts'
 import { permission, permissions } from '../../needs.ts'
-import type { AgentParts } from '../../parts.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type ServerCall } from '../../route.ts'
+import type { ServerParts } from '../../parts.ts'
 
 export const caNotRelayed = 'Permission denied: unless ACLs deny by default, the CA is configured on a server; run this command there'
 const decoding = { prefix: 'Request decode failed' }
-const clusterOf = ({ agent, unfiltered }: Call) => Object.assign(Object.create(agent) as AgentParts, { tables: unfiltered })
+const clusterOf = ({ agent, unfiltered }: ServerCall) => Object.assign(Object.create(agent) as ServerParts, { tables: unfiltered })
 
 /** Runs a change of the CA. Returns a report if it has activated or staged a root. */
-export async function withRootReport(call: Call, change: () => Promise<void>): Promise<AccessReport | undefined> {
+export async function withRootReport(call: ServerCall, change: () => Promise<void>): Promise<AccessReport | undefined> {
   const agent = clusterOf(call)
   const inUse = () => String(agent.ca.roots().value.roots.flatMap(({ id, active, isStaged }) => (active || isStaged ? id : [])))
   const before = inUse()
@@ -31,7 +31,7 @@ export async function withRootReport(call: Call, change: () => Promise<void>): P
   return inUse() === before ? undefined : reportRoots(agent, false, Date.now(), call.signal)
 }
 
-function reply({ agent }: Call, change: Partial<KeyReplacement>): Reply {
+function reply({ agent }: ServerCall, change: Partial<KeyReplacement>): Reply {
   const { activeRootId, roots } = agent.ca.roots().value
   return json({
     ActiveRootID: activeRootId,
@@ -41,20 +41,20 @@ function reply({ agent }: Call, change: Partial<KeyReplacement>): Reply {
   } satisfies RootChange)
 }
 
-async function rotate(call: Call): Promise<Reply> {
+async function rotate(call: ServerCall): Promise<Reply> {
   const { dryRun } = decodeBody(call.body, RotateRequest, decoding)
   const Access = await withRootReport(call, () => call.agent.ca.rotate(dryRun))
   return reply(call, dryRun ? { Absent: absentParties(clusterOf(call)) } : { Access })
 }
 
-async function drop(call: Call): Promise<Reply> {
+async function drop(call: ServerCall): Promise<Reply> {
   const { active, dryRun } = decodeBody(call.body, DropRequest, decoding)
   const Dropped = (await call.agent.ca.dropRoots(active, dryRun)).map(root => root.id)
   if (dryRun) return reply(call, { Dropped, Absent: absentParties(clusterOf(call)) })
   return reply(call, { Dropped, Access: await reportRoots(clusterOf(call), true, Date.now(), call.signal) })
 }
 
-async function replaceKeys(call: Call): Promise<Reply> {
+async function replaceKeys(call: ServerCall): Promise<Reply> {
   const { dryRun } = decodeBody(call.body, RotateRequest, decoding)
   const cluster = clusterOf(call)
   const dropped = await cluster.ca.dropRoots(true, true)
@@ -75,26 +75,23 @@ async function replaceKeys(call: Call): Promise<Reply> {
   return reply(call, { Dropped, Inviters, Access: await reportRoots(cluster, true, Date.now(), call.signal, { withDialled: false }) })
 }
 
-const common = { method: 'POST', needs: permission('operator', 'write'), atLeader: true, notRelayed: caNotRelayed } as const
+const common = { needs: permission('operator', 'write'), atLeader: true, notRelayed: caNotRelayed } as const
 
 export const caRootRoutes: Route[] = [
-  {
+  route('POST', rotatePath, {
     ...common,
-    path: rotatePath,
     body: RotateRequest,
     what: "replaces the CA's root, or renews the issuer of a company's CA",
     handler: rotate,
-  },
-  {
+  }),
+  route('POST', dropRootsPath, {
     ...common,
-    path: dropRootsPath,
     body: DropRequest,
     what: 'stops trusting compromised roots at once, and names who still does',
     handler: drop,
-  },
-  {
+  }),
+  route('POST', replaceKeysPath, {
     ...common,
-    path: replaceKeysPath,
     needs: permissions(() => [
       { resource: 'operator', access: 'write' },
       { resource: 'peering', access: 'write' },
@@ -102,5 +99,5 @@ export const caRootRoutes: Route[] = [
     body: RotateRequest,
     what: 'drops all roots and the secrets of dialled peerings, after a server was copied',
     handler: replaceKeys,
-  },
+  }),
 ]

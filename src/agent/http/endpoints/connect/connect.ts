@@ -11,7 +11,7 @@ import { noLeader } from '../../other-servers.ts'
 import { parseJson } from '../../json.ts'
 import { bytes, empty, json, metaHeaders, type Reply } from '../../reply.ts'
 import { parseBool } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route, type ServerCall } from '../../route.ts'
 import { accessHeaders } from '../../../../wire/access-report.ts'
 import { caNotRelayed, caRootRoutes, withRootReport } from './ca-roots.ts'
 import { named, needsNothing, permission } from '../../needs.ts'
@@ -91,7 +91,7 @@ function configuration(call: Call): Reply {
   return json(encode(CaConfiguration, call.agent.ca.configuration()))
 }
 
-async function configure(call: Call): Promise<Reply> {
+async function configure(call: ServerCall): Promise<Reply> {
   requireConnect(call)
   const parsed = parseJson(call.body)
   if (!parsed.ok) throw badRequest(`Request decode failed: ${parsed.error}`)
@@ -100,45 +100,36 @@ async function configure(call: Call): Promise<Reply> {
 }
 
 export const connectRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/connect/ca/roots',
+  route('GET', '/v1/connect/ca/roots', {
     needs: needsNothing('root certificates are public'),
     takes: ['index', 'wait', 'pem'],
     what: 'returns the CA roots of this cluster; ?pem=true for only the certificates',
     handler: roots,
-  },
-  {
-    method: 'GET',
-    path: '/v1/connect/ca/configuration',
+  }),
+  route('GET', '/v1/connect/ca/configuration', {
     needs: permission('operator', 'write'),
     what: 'returns the CA configuration',
     handler: configuration,
     atLeader: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/connect/ca/configuration',
+  }),
+  route('PUT', '/v1/connect/ca/configuration', {
     needs: permission('operator', 'write'),
     body: CaConfiguration,
     what: 'changes the CA configuration',
     handler: configure,
     atLeader: true,
     notRelayed: caNotRelayed,
-  },
+  }),
   ...caRootRoutes,
-  {
-    method: 'GET',
-    path: '/v1/agent/connect/ca/roots',
+  route('GET', '/v1/agent/connect/ca/roots', {
     mayLag: true,
     needs: needsNothing('root certificates are public'),
     takes: ['index', 'wait', 'pem'],
     what: 'returns the CA roots from the agent',
     handler: roots,
-  },
-  {
-    method: 'GET',
-    path: '/v1/agent/connect/ca/leaf/*',
+  }),
+  route('GET', '/v1/agent/connect/ca/leaf/*', {
+    scope: 'partition',
     needs: permission('service', 'write', named),
     takes: ['index', 'wait'],
     what: 'issues a certificate and key for a service',
@@ -146,5 +137,5 @@ export const connectRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     plain: true,
-  },
+  }),
 ]

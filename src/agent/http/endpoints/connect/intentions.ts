@@ -21,7 +21,7 @@ import { IntentionRequest, parseIntentionName, sourceOf, type IntentionName } fr
 import { LazyList } from '../../json-text.ts'
 import { json, noteHeader, metaHeaders, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { requireConnect } from './connect.ts'
 import { type Asked, filtered, handlerDemands, permission, permissions } from '../../needs.ts'
 import { noNamespaces, defaultPartition, otherPartition } from '../../../../mesh/names/partition-name.ts'
@@ -327,83 +327,73 @@ async function deleteById(call: Call): Promise<Reply> {
 }
 
 export const intentionRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/connect/intentions',
+  route('GET', '/v1/connect/intentions', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'filter'],
     what: 'lists intentions by precedence, highest first',
     handler: list,
-  },
-  {
-    method: 'POST',
-    path: '/v1/connect/intentions',
+  }),
+  route('POST', '/v1/connect/intentions', {
+    scope: 'partition',
     needs: handlerDemands('intentions:write for the destination'),
     body: IntentionRequest,
     what: 'creates an intention with an id (deprecated in Consul; its CLI uses it)',
     handler: create,
-  },
-  {
-    method: 'GET',
-    path: '/v1/connect/intentions/match',
+  }),
+  route('GET', '/v1/connect/intentions/match', {
+    scope: 'partition',
     needs: permissions(matched),
     takes: ['index', 'wait', 'by', 'name', 'cached'],
     what: 'lists the intentions that match a source or destination',
     handler: match,
-  },
-  {
-    method: 'GET',
-    path: '/v1/connect/intentions/check',
+  }),
+  route('GET', '/v1/connect/intentions/check', {
+    scope: 'partition',
     needs: permission('service', 'read', destinationOf),
     takes: ['source', 'destination', 'source-type'],
     what: 'checks whether a source may call a destination',
     handler: check,
-  },
-  {
-    method: 'GET',
-    path: '/v1/connect/intentions/exact',
+  }),
+  route('GET', '/v1/connect/intentions/exact', {
+    scope: 'partition',
     needs: handlerDemands('intentions:read for the source or the destination'),
     takes: ['source', 'destination'],
     what: 'returns the intention for a source and destination',
     handler: exactGet,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/connect/intentions/exact',
+  }),
+  route('PUT', '/v1/connect/intentions/exact', {
+    scope: 'partition',
     needs: permission('intention', 'write', destinationOf),
     takes: ['source', 'destination'],
     body: IntentionRequest,
     what: 'writes the intention for a source and destination',
     handler: exactPut,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/connect/intentions/exact',
+  }),
+  route('DELETE', '/v1/connect/intentions/exact', {
+    scope: 'partition',
     needs: permission('intention', 'write', destinationOf),
     takes: ['source', 'destination'],
     what: 'deletes the intention for a source and destination',
     handler: exactDelete,
-  },
-  {
-    method: 'GET',
-    path: '/v1/connect/intentions/*',
+  }),
+  route('GET', '/v1/connect/intentions/*', {
+    scope: 'partition',
     needs: handlerDemands('intentions:read for the source or the destination'),
     what: 'returns an intention by id',
     handler: getById,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/connect/intentions/*',
+  }),
+  route('PUT', '/v1/connect/intentions/*', {
+    scope: 'partition',
     needs: permission('intention', 'write', destinationOfId),
     body: IntentionRequest,
     what: 'updates an intention by id',
     handler: putById,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/connect/intentions/*',
+  }),
+  route('DELETE', '/v1/connect/intentions/*', {
+    scope: 'partition',
     needs: permission('intention', 'write', destinationOfId),
     what: 'deletes an intention by id',
     handler: deleteById,
-  },
+  }),
 ]

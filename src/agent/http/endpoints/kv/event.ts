@@ -14,7 +14,7 @@ import { waitParams } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { json, type Reply } from '../../reply.ts'
 import { refusePeer } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { filtered, named, permission } from '../../needs.ts'
 
 interface UserEvent {
@@ -144,23 +144,21 @@ async function list(call: Call): Promise<Reply> {
 }
 
 export const eventRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/event/fire/*',
+  route('PUT', '/v1/event/fire/*', {
+    scope: 'partition',
     atLeader: true,
     needs: permission('event', 'write', named),
     takes: ['node', 'service', 'tag'],
     body: 'bytes',
     what: 'fires a user event for all agents of the cluster that its filters match',
     handler: fire,
-  },
-  {
-    method: 'GET',
-    path: '/v1/event/list',
+  }),
+  route('GET', '/v1/event/list', {
+    scope: 'partition',
     atLeader: true,
     needs: filtered,
     takes: ['index', 'wait', 'name', 'node', 'service', 'tag'],
     what: 'lists recent user events; ?index= waits for a new one',
     handler: list,
-  },
+  }),
 ]

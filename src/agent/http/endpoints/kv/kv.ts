@@ -7,7 +7,7 @@ import { badRequest } from '../../errors.ts'
 import { LazyList } from '../../json-text.ts'
 import { bytes, empty, json, metaHeaders, type Reply } from '../../reply.ts'
 import { type Query, refusePeer, uint64Param, uintParam } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { type Asked, named, permission, permissions } from '../../needs.ts'
 import { forEachInSlices } from '../../../../lib/time/slices.ts'
 
@@ -89,17 +89,15 @@ function keyDelete({ query, rest }: Asked): Permission[] {
 }
 
 export const kvRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/kv/*',
+  route('GET', '/v1/kv/*', {
+    scope: 'partition',
     needs: permissions(keyRead),
     takes: ['index', 'wait', 'recurse', 'keys', 'separator', 'raw'],
     what: 'returns a key; ?recurse all keys with a prefix, ?keys only their names, ?raw only the value',
     handler: get,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/kv/*',
+  }),
+  route('PUT', '/v1/kv/*', {
+    scope: 'partition',
     mayLag: true,
     needs: permission('key', 'write', named),
     takes: ['cas', 'flags', 'acquire', 'release'],
@@ -107,14 +105,13 @@ export const kvRoutes: Route[] = [
     what: 'writes a key; ?cas= only if its index is unchanged, ?acquire= and ?release= for locks, ?flags=',
     handler: put,
     bodyLimit: 'kvValueBytes',
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/kv/*',
+  }),
+  route('DELETE', '/v1/kv/*', {
+    scope: 'partition',
     mayLag: true,
     needs: permissions(keyDelete),
     takes: ['cas', 'recurse'],
     what: 'deletes a key, or with ?recurse all keys with a prefix',
     handler: remove,
-  },
+  }),
 ]

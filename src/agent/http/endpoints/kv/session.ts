@@ -10,7 +10,7 @@ import { badRequest } from '../../errors.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, metaHeaders, type Reply } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { type Asked, filtered, handlerDemands, permission } from '../../needs.ts'
 
 const SessionRequest = z.looseObject({
@@ -95,45 +95,46 @@ function nodeOfSession({ unfiltered, rest }: Asked): string | undefined {
 }
 
 export const sessionRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/session/create',
+  route('PUT', '/v1/session/create', {
+    scope: 'partition',
     mayLag: true,
     needs: handlerDemands('session:write for the node'),
     body: SessionRequest,
     what: 'creates a session',
     handler: create,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/session/destroy/*',
+  }),
+  route('PUT', '/v1/session/destroy/*', {
+    scope: 'partition',
     needs: permission('session', 'write', nodeOfSession),
     what: 'destroys a session and releases its locks',
     handler: destroy,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/session/renew/*',
+  }),
+  route('PUT', '/v1/session/renew/*', {
+    scope: 'partition',
     needs: permission('session', 'write', nodeOfSession),
     atLeader: true,
     what: 'renews the TTL of a session',
     handler: renew,
-  },
-  {
-    method: 'GET',
-    path: '/v1/session/info/*',
+  }),
+  route('GET', '/v1/session/info/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait'],
     what: 'returns a session, in a list',
     handler: info,
-  },
-  {
-    method: 'GET',
-    path: '/v1/session/node/*',
+  }),
+  route('GET', '/v1/session/node/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait'],
     what: 'lists the sessions of a node',
     handler: ofNode,
-  },
-  { method: 'GET', path: '/v1/session/list', needs: filtered, takes: ['index', 'wait'], what: 'lists sessions', handler: list },
+  }),
+  route('GET', '/v1/session/list', {
+    scope: 'partition',
+    needs: filtered,
+    takes: ['index', 'wait'],
+    what: 'lists sessions',
+    handler: list,
+  }),
 ]

@@ -14,7 +14,7 @@ import { httpLimits } from '../../limits.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
 import { refuseMisreadService } from '../../../catalog/entries/newer-fields.ts'
 
@@ -174,14 +174,13 @@ export function tagless(wire: unknown, member: string): unknown {
 }
 
 export const txnRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/txn',
+  route('PUT', '/v1/txn', {
+    scope: 'partition',
     mayLag: true,
     needs: handlerDemands('for each operation the same as outside of a transaction'),
     body: Body,
     what: 'executes operations on keys, nodes, services and checks: all or none',
     handler: txn,
     bodyLimit: 'txnBytes',
-  },
+  }),
 ]

@@ -6,7 +6,7 @@ import { subjects } from '../../../audit/subjects.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'
 import { encodedJson } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 
 export const auditKinds = subjects.map(({ kind }) => kind).sort()
 
@@ -34,12 +34,11 @@ export function auditRecords({ agent, caller, query }: Pick<Call, 'agent' | 'cal
 }
 
 export const auditRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: auditPath,
+  route('GET', auditPath, {
+    scope: 'partition',
     needs: permissions(readsAudit),
     what: 'the audit log: changes of peerings, config entries, ACLs and the CA, oldest first',
     takes: ['kind', 'name', 'after', 'limit'],
     handler: async call => encodedJson(JSON.stringify(await auditRecords(call)), { 'Cache-Control': 'no-store' }),
-  },
+  }),
 ]

@@ -7,17 +7,17 @@ import { ServerState, serverApi } from '../../../../wire/server-link.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { cutOffMs } from '../../../catalog/tables/table-feed.ts'
 import { permission } from '../../needs.ts'
-import { type AgentParts, consulVersion } from '../../parts.ts'
+import { type ServerParts, consulVersion } from '../../parts.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody, uintParam } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type ServerCall } from '../../route.ts'
 import { addressOf } from './status.ts'
 
-function read(call: Call): Reply {
+function read(call: ServerCall): Reply {
   return json(encode(AutopilotSettings, call.agent.autopilot.read()))
 }
 
-async function write(call: Call): Promise<Reply> {
+async function write(call: ServerCall): Promise<Reply> {
   const cas = uintParam(call.query, 'cas')
   const settings = decodeBody(call.body, AutopilotSettings, { prefix: 'Error parsing autopilot config' })
   return json(await call.agent.autopilot.write(settings, cas))
@@ -31,7 +31,7 @@ interface ClusterHealth {
   storeMembers: StoreMember[] | undefined
 }
 
-export type HealthParts = Pick<AgentParts, 'servers' | 'others' | 'roster'> & { tables: Pick<Tables, 'revision'> }
+export type HealthParts = Pick<ServerParts, 'servers' | 'others' | 'roster'> & { tables: Pick<Tables, 'revision'> }
 
 /** Returns the state that each server reports of itself, by server ID. */
 export async function serverStates({ servers, others, tables }: HealthParts): Promise<Map<string, ServerState>> {
@@ -91,7 +91,7 @@ export async function clusterHealth(agent: HealthParts): Promise<ClusterHealth> 
   }
 }
 
-async function health(call: Call): Promise<Reply> {
+async function health(call: ServerCall): Promise<Reply> {
   const { isHealthy, failureTolerance, servers } = await clusterHealth(call.agent)
   const list = servers.map(({ server, isAlive, isHealthy, isLeader, lastContact, lastIndex }) => ({
     ID: server.id,
@@ -110,7 +110,7 @@ async function health(call: Call): Promise<Reply> {
   return json({ Healthy: isHealthy, FailureTolerance: failureTolerance, Servers: list })
 }
 
-async function state(call: Call): Promise<Reply> {
+async function state(call: ServerCall): Promise<Reply> {
   const { isHealthy, failureTolerance, servers, storeMembers } = await clusterHealth(call.agent)
   const list = servers.map(({ server, isAlive, isHealthy, isLeader, lastContact, lastIndex }) => ({
     ID: server.id,
@@ -148,39 +148,31 @@ async function state(call: Call): Promise<Reply> {
   })
 }
 
-function stableSince({ agent }: Call, { startedAt }: ServerRecord): string {
+function stableSince({ agent }: ServerCall, { startedAt }: ServerRecord): string {
   return agent.servers.isAlone ? agent.config.startedAt : new Date(startedAt).toISOString()
 }
 
 export const autopilotRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/operator/autopilot/configuration',
+  route('GET', '/v1/operator/autopilot/configuration', {
     needs: permission('operator', 'read'),
     what: 'returns the autopilot settings, which have no effect',
     handler: read,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/operator/autopilot/configuration',
+  }),
+  route('PUT', '/v1/operator/autopilot/configuration', {
     needs: permission('operator', 'write'),
     takes: ['cas'],
     body: AutopilotSettings,
     what: 'writes the autopilot settings, which have no effect; ?cas=',
     handler: write,
-  },
-  {
-    method: 'GET',
-    path: '/v1/operator/autopilot/health',
+  }),
+  route('GET', '/v1/operator/autopilot/health', {
     needs: permission('operator', 'read'),
     what: 'returns the health of the servers',
     handler: health,
-  },
-  {
-    method: 'GET',
-    path: '/v1/operator/autopilot/state',
+  }),
+  route('GET', '/v1/operator/autopilot/state', {
     needs: permission('operator', 'read'),
     what: 'returns the state of the servers',
     handler: state,
-  },
+  }),
 ]

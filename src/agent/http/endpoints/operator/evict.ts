@@ -18,7 +18,7 @@ import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
 import { viewerOf, partsOf } from '../../access/sharing.ts'
 import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
@@ -286,9 +286,8 @@ async function waysBack(
   ]
 }
 
-export const evictRoute: Route = {
-  method: 'POST',
-  path: evictPath,
+export const evictRoute = route('POST', evictPath, {
+  scope: 'partition',
   needs: permissions(() => [
     { resource: 'acl', access: 'write', always: true },
     { resource: 'operator', access: 'write' },
@@ -296,4 +295,4 @@ export const evictRoute: Route = {
   body: EvictRequest,
   what: 'removes a workload or host with its tokens, and revokes its certificates',
   handler: evict,
-}
+})

@@ -4,7 +4,7 @@
  */
 import { blockingRead } from '../../blocking.ts'
 import { json, metaHeaders, type Reply, text } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { queryMeta } from '../kv/txn.ts'
 import { filtered, permission } from '../../needs.ts'
 
@@ -37,28 +37,22 @@ async function meshGateways(call: Call): Promise<Reply> {
 }
 
 export const federationRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/internal/federation-states',
+  route('GET', '/v1/internal/federation-states', {
     needs: permission('operator', 'read'),
     takes: ['index', 'wait'],
     what: 'lists federated datacenters: only this one',
     handler: all,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/federation-states/mesh-gateways',
+  }),
+  route('GET', '/v1/internal/federation-states/mesh-gateways', {
     needs: filtered,
     takes: ['index', 'wait'],
     what: 'lists gateways between federated datacenters: always empty',
     handler: meshGateways,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/federation-state/*',
+  }),
+  route('GET', '/v1/internal/federation-state/*', {
     needs: permission('operator', 'read'),
     takes: ['index', 'wait'],
     what: 'returns a federated datacenter',
     handler: one,
-  },
+  }),
 ]

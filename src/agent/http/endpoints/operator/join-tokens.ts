@@ -9,7 +9,7 @@ import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { empty, json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { partitionMember } from '../agent/agent-service.ts'
 import { demandNewHost, enrolRoute } from '../proxies/enrolment.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
@@ -95,37 +95,33 @@ const localOnly = 'Permission denied: unless ACLs deny by default, join tokens a
 
 export const joinTokenRoutes: Route[] = [
   enrolRoute,
-  {
-    method: 'POST',
-    path: '/v1/operator/join-token',
+  route('POST', '/v1/operator/join-token', {
+    scope: 'partition',
     needs: permission('operator', 'write'),
     body: CreateRequest,
     what: 'creates a token with which agents of other hosts join this cluster',
     handler: create,
     localOnly,
     plain: true,
-  },
-  {
-    method: 'GET',
-    path: '/v1/operator/join-tokens',
+  }),
+  route('GET', '/v1/operator/join-tokens', {
+    scope: 'partition',
     needs: permission('operator', 'read'),
     what: 'lists the join tokens, without their secrets',
     handler: list,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/operator/join-token/:id',
+  }),
+  route('DELETE', '/v1/operator/join-token/:id', {
+    scope: 'partition',
     needs: permission('operator', 'write'),
     what: 'revokes a join token, and reports the nodes and tokens that it has admitted',
     handler: revoke,
     localOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/operator/join-token/:id/reinstate',
+  }),
+  route('PUT', '/v1/operator/join-token/:id/reinstate', {
+    scope: 'partition',
     needs: permission('operator', 'write'),
     what: 'makes a join token that a wrong clock expired valid again; that of a workload also needs acl:write',
     handler: reinstate,
     localOnly,
-  },
+  }),
 ]

@@ -8,7 +8,7 @@ import { applyFilter } from '../../filter.ts'
 import { consulVersion, type AgentFacts } from '../../parts.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call } from '../../route.ts'
+import type { Call, CommonCall } from '../../route.ts'
 import { portOf, serverPort } from './status.ts'
 
 export const Member = z.object({
@@ -90,7 +90,7 @@ function serverMember(
   }
 }
 
-export function clientMember({ agent }: Call): Member {
+export function clientMember({ agent }: CommonCall): Member {
   const { nodeId: id, nodeName: name, advertiseAddr: address } = agent.config
   return joinedMember({ id, name, address, state: 'alive' }, agent.config)
 }

@@ -13,13 +13,13 @@ import { readHeaders } from '../../catalog-reads.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type ServerCall } from '../../route.ts'
 import { autopilotRoutes, serverStates } from './autopilot.ts'
 import { addressOf } from './status.ts'
 import { queryMeta } from '../kv/txn.ts'
 import { permission } from '../../needs.ts'
 
-async function raftConfiguration(call: Call): Promise<Reply> {
+async function raftConfiguration(call: ServerCall): Promise<Reply> {
   const { servers } = call.agent
   const states = await serverStates(call.agent)
   const { leader } = servers
@@ -35,7 +35,7 @@ async function raftConfiguration(call: Call): Promise<Reply> {
   return json({ Servers: list, Index: 0 })
 }
 
-function removePeer(call: Call): Reply {
+function removePeer(call: ServerCall): Reply {
   const [id, address] = [call.query.get('id'), call.query.get('address')]
   if (id === '' && address === '') {
     throw badRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
@@ -52,7 +52,7 @@ function removePeer(call: Call): Reply {
 }
 
 /** Transfers leadership. Responds once the other server is the leader, or after `transferMs`. */
-async function transferLeader(call: Call): Promise<Reply> {
+async function transferLeader(call: ServerCall): Promise<Reply> {
   const { servers } = call.agent
   const id = call.query.get('id')
   const others = servers.list().value.filter(each => each.id !== servers.own.id)
@@ -69,7 +69,7 @@ async function transferLeader(call: Call): Promise<Reply> {
 const transferMs = 3000
 
 /** Always refused: there is no gossip, so there are no encryption keys. */
-function keyring(call: Call): Reply {
+function keyring(call: ServerCall): Reply {
   const { nodeName, datacenter } = call.agent.config
   throw new MeshError(
     'invalid',
@@ -97,7 +97,7 @@ function allPartitions(ofDefault: Tables, reads: ReadSet): Tables[] {
   return [ofDefault, ...others]
 }
 
-async function usage(call: Call): Promise<Reply> {
+async function usage(call: ServerCall): Promise<Reply> {
   const { config } = call.agent
   const reading = await blockingRead(call, () => readTogether(reads => allPartitions(call.unfiltered, reads)))
   const all = reading.value
@@ -121,44 +121,36 @@ async function usage(call: Call): Promise<Reply> {
 }
 
 export const operatorRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/operator/raft/configuration',
+  route('GET', '/v1/operator/raft/configuration', {
     needs: permission('operator', 'read'),
     what: 'lists the servers',
     handler: raftConfiguration,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/operator/raft/peer',
+  }),
+  route('DELETE', '/v1/operator/raft/peer', {
     needs: permission('operator', 'write'),
     takes: ['id', 'address'],
     what: 'always refused: a server that was stopped leaves by itself',
     handler: removePeer,
-  },
-  {
-    method: 'POST',
-    path: '/v1/operator/raft/transfer-leader',
+  }),
+  route('POST', '/v1/operator/raft/transfer-leader', {
     needs: permission('operator', 'write'),
     takes: ['id'],
     atLeader: true,
     what: 'transfers leadership to another server, or to the one with this id',
     handler: transferLeader,
-  },
+  }),
   ...autopilotRoutes,
-  ...(['GET', 'POST', 'PUT', 'DELETE'] as const).map((method): Route => ({
-    method,
-    path: '/v1/operator/keyring',
-    needs: permission('keyring', method === 'GET' ? 'read' : 'write'),
-    what: 'always refused: there is no gossip and no keyring',
-    handler: keyring,
-  })),
-  {
-    method: 'GET',
-    path: '/v1/operator/usage',
+  ...(['GET', 'POST', 'PUT', 'DELETE'] as const).map(method =>
+    route(method, '/v1/operator/keyring', {
+      needs: permission('keyring', method === 'GET' ? 'read' : 'write'),
+      what: 'always refused: there is no gossip and no keyring',
+      handler: keyring,
+    }),
+  ),
+  route('GET', '/v1/operator/usage', {
     needs: permission('operator', 'read'),
     takes: ['index', 'wait'],
     what: 'counts the services, instances and nodes of all partitions',
     handler: usage,
-  },
+  }),
 ]

@@ -11,7 +11,7 @@ import { filtered, handlerDemands, permission } from '../../needs.ts'
 import { mayEnter } from '../../partition-choice.ts'
 import { empty, json, metaHeaders, type Reply, noteHeader } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { foreignGrants } from '../../../diagnostics/orphaned-access.ts'
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
 import { listed } from '../../../../lib/text/listed.ts'
@@ -21,7 +21,7 @@ const Request = Partition.extend({ deletedAt: z.string().nullable().optional(), 
 const decoding = { prefix: 'Partition decoding failed' } as const
 
 function recordsOf(call: Call): PartitionRecords {
-  return call.agent.partitions!.records
+  return call.agent.partitions.records
 }
 
 function seesAll({ caller }: Call): boolean {
@@ -91,32 +91,26 @@ function nameOf({ rest }: Call): string {
 const writes = permission('operator', 'write')
 
 export const partitionRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/partitions',
+  route('GET', '/v1/partitions', {
     scope: 'own',
     needs: filtered,
     takes: ['index', 'wait'],
     what: 'lists admin partitions',
     handler: list,
-  },
-  { method: 'PUT', path: '/v1/partition', needs: writes, body: Request, what: 'creates an admin partition', handler: create },
-  {
-    method: 'GET',
-    path: '/v1/partition/*',
+  }),
+  route('PUT', '/v1/partition', { needs: writes, body: Request, what: 'creates an admin partition', handler: create }),
+  route('GET', '/v1/partition/*', {
     scope: 'own',
     needs: handlerDemands('operator:read, or any right in the partition'),
     takes: ['contents'],
     what: 'returns an admin partition; ?contents with counts of its contents',
     handler: read,
-  },
-  { method: 'PUT', path: '/v1/partition/*', needs: writes, body: Request, what: 'changes the description of a partition', handler: update },
-  {
-    method: 'DELETE',
-    path: '/v1/partition/*',
+  }),
+  route('PUT', '/v1/partition/*', { needs: writes, body: Request, what: 'changes the description of a partition', handler: update }),
+  route('DELETE', '/v1/partition/*', {
     needs: writes,
     takes: ['force'],
     what: 'deletes an empty partition; ?force also deletes its contents',
     handler: remove,
-  },
+  }),
 ]

@@ -12,7 +12,7 @@ import { watchRestore } from '../../access/restore.ts'
 import { isEarlierCommand } from '../../earlier-command.ts'
 import { empty, json, metaHeaders, text, type Reply } from '../../reply.ts'
 import { refusePeer } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type ServerCall } from '../../route.ts'
 import { permission } from '../../needs.ts'
 
 const localOnly =
@@ -23,11 +23,11 @@ const shared = 'a snapshot covers only one cluster'
  * Whether the caller has a management token. Handlers must check, because the routes also admit other local callers unless ACLs are
  * enforced.
  */
-function isManagement({ agent, caller }: Call): boolean {
+function isManagement({ agent, caller }: ServerCall): boolean {
   return agent.resolver.mode !== 'off' && caller.may('acl', 'write')
 }
 
-async function save(call: Call): Promise<Reply> {
+async function save(call: ServerCall): Promise<Reply> {
   refusePeer(call, shared)
   const secrets = call.query.has('without-key')
     ? 'sealed'
@@ -44,7 +44,7 @@ async function save(call: Call): Promise<Reply> {
   }
 }
 
-async function restore(call: Call): Promise<Reply> {
+async function restore(call: ServerCall): Promise<Reply> {
   refusePeer(call, shared)
   const accessNotes = watchRestore(call)
   const fileNotes = await watchFiles({ tables: call.unfiltered, appliedFiles: call.agent.appliedFiles, config: call.agent.config })
@@ -58,12 +58,12 @@ async function restore(call: Call): Promise<Reply> {
   return Lines.length === 0 ? empty() : text(`${Lines.join('\n')}\n`, 200)
 }
 
-async function latest({ agent }: Call): Promise<Reply> {
+async function latest({ agent }: ServerCall): Promise<Reply> {
   const { latestBackup, scheduleFailure } = await agent.backup.status()
   return json({ SavedAt: latestBackup && new Date(latestBackup.atMs).toISOString(), Failure: scheduleFailure })
 }
 
-function key(call: Call): Reply {
+function key(call: ServerCall): Reply {
   refusePeer(call, shared)
   const { file, id } = call.agent.backup.key
   return json({ File: file, ID: id })
@@ -73,7 +73,7 @@ function key(call: Call): Reply {
  * Loads a new cluster key from its file, and re-encrypts the secrets. No proof is needed, because only a user who can write that file can
  * replace the key.
  */
-async function sealAgain(call: Call): Promise<Reply> {
+async function sealAgain(call: ServerCall): Promise<Reply> {
   refusePeer(call, shared)
   const { backup } = call.agent
   const records = await backup.sealAgain()
@@ -81,47 +81,37 @@ async function sealAgain(call: Call): Promise<Reply> {
 }
 
 export const snapshotRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/operator/backup',
+  route('GET', '/v1/operator/backup', {
     needs: permission('operator', 'read'),
     what: 'returns the time of the latest backup',
     handler: latest,
-  },
-  {
-    method: 'GET',
-    path: '/v1/snapshot',
+  }),
+  route('GET', '/v1/snapshot', {
     needs: permission('acl', 'write'),
     takes: ['without-key'],
     what: 'saves everything; secrets stay sealed without a management token (loopback or ACLs)',
     handler: save,
     plain: true,
     localOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/snapshot',
+  }),
+  route('PUT', '/v1/snapshot', {
     needs: permission('acl', 'write'),
     takes: ['key-proof', 'format'],
     body: 'upload',
     what: 'restores a snapshot, and reports what was omitted and which access returns (loopback or ACLs)',
     handler: restore,
     localOnly,
-  },
-  {
-    method: 'GET',
-    path: '/v1/snapshot/key',
+  }),
+  route('GET', '/v1/snapshot/key', {
     needs: permission('acl', 'write'),
     what: 'returns the path of the cluster key file (loopback or ACLs)',
     handler: key,
     localOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/snapshot/key',
+  }),
+  route('PUT', '/v1/snapshot/key', {
     needs: permission('acl', 'write'),
     what: 'loads a new cluster key from that file, and re-encrypts the secrets (loopback or ACLs)',
     handler: sealAgain,
     localOnly,
-  },
+  }),
 ]

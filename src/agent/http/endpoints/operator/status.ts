@@ -3,7 +3,7 @@ import { hostPort } from '../../../../lib/net/address.ts'
 import type { ServerRecord } from '../../../servers/server-table.ts'
 import { cutOffMs } from '../../../catalog/tables/table-feed.ts'
 import { json } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route, type CommonCall } from '../../route.ts'
 import { needsNothing } from '../../needs.ts'
 import { internalApi } from '../../../../wire/internal-api.ts'
 
@@ -13,9 +13,8 @@ type Asked = Pick<Call, 'agent'>
  * The port at which other machines reach this server: that of the gRPC server, or 0 without one. Consul reports its Raft or gossip port here;
  * isthmus has neither.
  */
-export function serverPort({ agent }: Asked): number {
+export function serverPort({ agent }: Pick<CommonCall, 'agent'>): number {
   const { servers } = agent
-  // `servers` is undefined on a client agent.
   if (servers && !servers.isAlone) return portOf(servers.own)
   const { grpcTls, grpc } = agent.config.ports
   return grpcTls ?? grpc ?? 0
@@ -26,7 +25,7 @@ export function portOf({ grpcTlsPort, nodePort }: ServerRecord): number {
   return grpcTlsPort || nodePort
 }
 
-export function serverAddress(call: Asked): string {
+export function serverAddress(call: Pick<CommonCall, 'agent'>): string {
   return hostPort(call.agent.config.advertiseAddr, serverPort(call))
 }
 
@@ -42,28 +41,23 @@ export function leaderAddress(call: Asked): string {
 }
 
 export const statusRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/status/leader',
+  route('GET', '/v1/status/leader', {
     mayLag: true,
     needs: needsNothing('clients ask for the leader before they have a token'),
     what: 'returns the address of the leader',
     handler: call => json(leaderAddress(call)),
-  },
-  {
-    method: 'GET',
-    path: '/v1/status/peers',
+  }),
+  route('GET', '/v1/status/peers', {
     mayLag: true,
     needs: needsNothing('clients ask for the leader before they have a token'),
     what: 'lists the addresses of the servers',
     handler: call => json(call.agent.servers.list().value.map(each => addressOf(call, each))),
-  },
-  {
-    method: 'GET',
-    path: internalApi.dataFormat,
+  }),
+  route('GET', internalApi.dataFormat, {
+    scope: 'partition',
     mayLag: true,
     needs: needsNothing('it tells no more than the version of the agent'),
     what: 'returns the lowest data format among the servers',
     handler: call => json(Math.min(...call.agent.servers.list().value.map(each => each.dataFormat))),
-  },
+  }),
 ]

@@ -36,16 +36,16 @@ import { permission, permissions } from '../../needs.ts'
 import { headersOf } from '../../registrant.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route, type CommonCall, type LocalCall } from '../../route.ts'
 import { readsStatus } from './status.ts'
 
-function bodyOf<Body>({ body }: Call, schema: z.ZodType<Body>): Body {
+function bodyOf<Body>({ body }: CommonCall, schema: z.ZodType<Body>): Body {
   const { data } = schema.safeParse(decodeBody(body, z.unknown(), { prefix: 'Request decode failed' }))
   if (data === undefined) throw badRequest('The body is not one of "isthmus apply". Use that command, of the same release as the agent.')
   return data
 }
 
-async function apply(call: Call): Promise<Reply> {
+async function apply(call: LocalCall): Promise<Reply> {
   const { listing, isDryRun } = bodyOf(call, ApplyRequest)
   const { agent, token, origin, signal } = call
   // A request that has passed a reverse proxy must not become a local one.
@@ -109,58 +109,50 @@ async function deleteDenial(call: Call): Promise<Reply> {
 const writing = { needs: permission('mesh', 'write'), body: 'bytes', isBlocked: blockedWith('/v1/config') } as const
 
 export const appliedFileRoutes: Route[] = [
-  {
+  route('PUT', applyPath, {
     ...writing,
-    method: 'PUT',
-    path: applyPath,
     what: 'applies the files that `isthmus apply` has read; each item also needs the permissions of its command',
     bodyLimit: 16 * 1024 * 1024,
     agentLocal: true,
     isLongPoll: true,
     handler: apply,
-  },
-  {
-    method: 'GET',
-    path: appliedPath,
+  }),
+  route('GET', appliedPath, {
+    scope: 'partition',
     needs: permission('mesh', 'read'),
     what: 'returns what the files of `isthmus apply` have listed',
     handler: async ({ agent }) => json(await agent.appliedFiles.list()),
-  },
-  {
+  }),
+  route('PUT', appliedPath, {
+    scope: 'partition',
     ...writing,
-    method: 'PUT',
-    path: appliedPath,
     what: 'records what the files of a host list',
     handler: async call => json(await call.agent.appliedFiles.write(bodyOf(call, AppliedEntry))),
-  },
-  {
-    method: 'GET',
-    path: openItemsPath,
+  }),
+  route('GET', openItemsPath, {
+    scope: 'partition',
     needs: permissions(readsStatus),
     what: 'returns the shares, imports and ports that are open, for the plan of `isthmus apply`',
     handler: async call => json(await visibleItems(call)),
-  },
-  {
-    method: 'GET',
-    path: historyPath,
+  }),
+  route('GET', historyPath, {
+    scope: 'partition',
     needs: permission('mesh', 'read'),
     what: 'returns a number that rises with each revocation, withdrawal and restore',
     handler: async ({ agent }) => json(await agent.appliedFiles.version()),
-  },
-  {
+  }),
+  route('PUT', historyPath, {
+    scope: 'partition',
     ...writing,
-    method: 'PUT',
-    path: historyPath,
     what: 'records the revocations and expiries that `isthmus apply` has found',
     bodyLimit: 4 * 1024 * 1024,
     handler: remember,
-  },
-  { ...writing, method: 'PUT', path: importEditPath, what: 'changes one import for `isthmus apply`', handler: editImport },
-  {
+  }),
+  route('PUT', importEditPath, { scope: 'partition', ...writing, what: 'changes one import for `isthmus apply`', handler: editImport }),
+  route('DELETE', denialPath, {
+    scope: 'partition',
     ...writing,
-    method: 'DELETE',
-    path: denialPath,
     what: 'lets a caller that `isthmus apply` withdrew fall under its wildcard; also needs intentions:write',
     handler: deleteDenial,
-  },
+  }),
 ]

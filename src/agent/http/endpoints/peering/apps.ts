@@ -30,7 +30,7 @@ import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, dem
 import { handlerDemands, permission } from '../../needs.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Route, route, type LocalCall } from '../../route.ts'
 import { putShare } from './shares.ts'
 
 const texts = { prefix: 'Request decode failed' }
@@ -74,7 +74,7 @@ const shareStep = clusterStep(
   },
 )
 
-async function put(call: Call): Promise<Reply> {
+async function put(call: LocalCall): Promise<Reply> {
   const request = decodeBody(call.body, AppRequest, texts)
   const { name } = request
   const { managed } = call.agent
@@ -119,7 +119,7 @@ const removalStep = clusterStep(
   },
 )
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: LocalCall): Promise<Reply> {
   const { name, dryRun } = decodeBody(call.body, AppRemoval, texts)
   const { managed } = call.agent
   call.caller.demand('service', 'write', name)
@@ -144,11 +144,11 @@ async function remove(call: Call): Promise<Reply> {
   })
 }
 
-async function demandTokenChange({ agent, caller }: Call, name: string, isWanted: boolean): Promise<void> {
+async function demandTokenChange({ agent, caller }: LocalCall, name: string, isWanted: boolean): Promise<void> {
   if (await agent.managed.sidecarsToken?.wouldChange(name, isWanted)) caller.demandAll([{ resource: 'acl', access: 'write', always: true }])
 }
 
-async function ownPorts({ agent, token }: Call): Promise<HostPort[]> {
+async function ownPorts({ agent, token }: LocalCall): Promise<HostPort[]> {
   const { listeners, ports, advertiseAddr } = agent.config
   // A listener that is configured with port 0 has got another one.
   const chosen = Object.values(ports).flatMap(port => (port && !listeners.some(each => each.port === port) ? { host: '::', port } : []))
@@ -156,26 +156,22 @@ async function ownPorts({ agent, token }: Call): Promise<HostPort[]> {
 }
 
 export const appRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: appsPath,
+  route('PUT', appsPath, {
     needs: permission('mesh', 'write'),
     body: AppRequest,
     what: 'shares an app of this host; also needs service:write, intentions:write, and with `up` acl:write',
     handler: put,
     agentLocal: true,
     isBlocked: blockedWith(sharesPath, '/v1/config', '/v1/agent/service/register'),
-  },
-  {
-    method: 'DELETE',
-    path: appsPath,
+  }),
+  route('DELETE', appsPath, {
     needs: handlerDemands('service:write for the app, and on a host of `up` acl:write'),
     body: AppRemoval,
     what: "removes an app without shares from this agent's host",
     handler: remove,
     agentLocal: true,
     isBlocked: blockedWith('/v1/config', '/v1/agent/service/deregister/'),
-  },
+  }),
   { ...shareStep.route, isBlocked: blockedWith(sharesPath, '/v1/config') },
   { ...removalStep.route, isBlocked: blockedWith('/v1/config') },
 ]

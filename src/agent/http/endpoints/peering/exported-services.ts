@@ -5,7 +5,7 @@ import { exportable, exportedNames } from '../../../peering/exported-names.ts'
 import { blockingRead } from '../../blocking.ts'
 import { permissions } from '../../needs.ts'
 import { json, metaHeaders, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 
 async function list(call: Call): Promise<Reply> {
   const tables = call.unfiltered
@@ -24,12 +24,11 @@ async function list(call: Call): Promise<Reply> {
 }
 
 export const exportRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/exported-services',
+  route('GET', '/v1/exported-services', {
+    scope: 'partition',
     takes: ['index', 'wait'],
     needs: permissions(() => [{ resource: 'mesh', access: 'read' }]),
     what: 'lists exported services with their peers and partitions',
     handler: list,
-  },
+  }),
 ]

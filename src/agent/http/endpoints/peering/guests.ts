@@ -26,7 +26,7 @@ import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { confirmSettings } from './guest-confirmation.ts'
 import { readsStatus } from './status.ts'
 import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
@@ -151,43 +151,38 @@ function shareLine({ Service, Caller, Peer, State, Access, Limits, ExpiresAt }: 
 }
 
 export const guestRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: guestsPath,
+  route('GET', guestsPath, {
+    scope: 'partition',
     needs: permission('peering', 'read'),
     takes: ['name'],
     what: 'lists guests with their certificates and URLs',
     handler: call => json(list(call, call.query.get('name').toLowerCase())),
-  },
-  {
-    method: 'GET',
-    path: `${guestsPath}/:name/instructions`,
+  }),
+  route('GET', `${guestsPath}/:name/instructions`, {
+    scope: 'partition',
     needs: permissions(readsStatus),
     what: 'returns the set-up instructions to send to a guest',
     handler: instructions,
-  },
-  {
-    method: 'PUT',
-    path: `${guestsPath}/:name`,
+  }),
+  route('PUT', `${guestsPath}/:name`, {
+    scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'write'),
     takes: ['cas'],
     body: Guest,
     what: 'creates a guest, or replaces its CAs and callers',
     handler: put,
-  },
-  {
-    method: 'POST',
-    path: confirmSettingsPath,
+  }),
+  route('POST', confirmSettingsPath, {
+    scope: 'partition',
     atLeader: true,
     needs: permission('mesh', 'write'),
     isLongPoll: true,
     what: "reports which mesh gateways have applied the guests' domain and certificate",
     handler: confirmSettings,
-  },
-  {
-    method: 'POST',
-    path: `${guestsPath}/:name/convert`,
+  }),
+  route('POST', `${guestsPath}/:name/convert`, {
+    scope: 'partition',
     atLeader: true,
     needs: permissions(() => [
       { resource: 'peering', access: 'write' },
@@ -197,5 +192,5 @@ export const guestRoutes: Route[] = [
     what: 'generates the peering token with which a guest becomes a peer, and lists the shares that it inherits',
     handler: convert,
     plain: true,
-  },
+  }),
 ]

@@ -18,7 +18,7 @@ import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
@@ -54,31 +54,28 @@ async function remove(call: Call): Promise<Reply> {
   } satisfies ImportResult)
 }
 
-const writing = { path: importsPath, needs: permission('mesh', 'read'), isBlocked: blockedWith('/v1/config') }
+const writing = { scope: 'partition', needs: permission('mesh', 'read'), isBlocked: blockedWith('/v1/config') } as const
 
 export const importRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: importsPath,
+  route('GET', importsPath, {
+    scope: 'partition',
     needs: permissions(() => [
       { resource: 'mesh', access: 'read' },
       { resource: 'peering', access: 'read' },
     ]),
     what: 'lists which services here can call which services of peers, and on which terms',
     handler: call => json(importRows(call.unfiltered)),
-  },
-  {
+  }),
+  route('PUT', importsPath, {
     ...writing,
-    method: 'PUT',
     body: ImportRequest,
     what: 'imports services of peers; also needs mesh:write, except for a dry run',
     handler: put,
-  },
-  {
+  }),
+  route('DELETE', importsPath, {
     ...writing,
-    method: 'DELETE',
     body: UnimportRequest,
     what: 'withdraws imports and closes their ports; also needs mesh:write, except for a dry run',
     handler: remove,
-  },
+  }),
 ]

@@ -27,7 +27,7 @@ import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 import { revocationsFormat, appsFormat } from '../../../catalog/open-store.ts'
 import { sharingSource } from '../../access/sharing.ts'
 import { shareRows } from '../../../sharing/share-rows.ts'
@@ -125,32 +125,28 @@ function formerUse(call: Call, name: string): string | undefined {
   return isImported ? `services are already imported from the name ${name}` : undefined
 }
 
-export const invitationRoute: Route = {
-  method: 'POST',
-  path: invitationsPath,
+export const invitationRoute = route('POST', invitationsPath, {
+  scope: 'partition',
   atLeader: true,
   needs: permission('peering', 'write'),
   body: InviteRequest,
   what: 'creates an invitation: a peering token that expires',
   handler: invite,
-}
+})
 
-export const forgetCopyRoute: Route = {
-  method: 'DELETE',
-  path: `${copiesPath}*`,
+export const forgetCopyRoute = route('DELETE', `${copiesPath}*`, {
+  scope: 'partition',
   atLeader: true,
   needs: permission('peering', 'write'),
   takes: ['refused-keys'],
   what: "clears the report that a peer's host was copied",
   handler: forgetCopy,
-}
+})
 
-export const updatePartnerRoute: Route = {
-  method: 'PUT',
-  path: `${partnersPath}*`,
+export const updatePartnerRoute = route('PUT', `${partnersPath}*`, {
   atLeader: true,
   needs: permission('peering', 'write'),
   body: PartnerUpdate,
   what: "sets a partner's note, or the name that its cluster is expected to have",
   handler: updatePartner,
-}
+})

@@ -12,7 +12,7 @@ import { askedNode } from '../../asked-agent.ts'
 import { permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 
 async function offboard(call: Call): Promise<Reply> {
@@ -70,9 +70,8 @@ async function offboard(call: Call): Promise<Reply> {
   } satisfies Removal)
 }
 
-export const offboardRoute: Route = {
-  method: 'POST',
-  path: offboardPath,
+export const offboardRoute = route('POST', offboardPath, {
+  scope: 'partition',
   atLeader: true,
   needs: permissions(() => [
     { resource: 'peering', access: 'write' },
@@ -81,4 +80,4 @@ export const offboardRoute: Route = {
   body: OffboardRequest,
   what: 'deletes a peering with its shares, imports, ports, limits and memberships; needs intentions:write',
   handler: offboard,
-}
+})

@@ -14,7 +14,7 @@ import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { empty, json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { permission } from '../../needs.ts'
 import { invitationRoute, forgetCopyRoute, updatePartnerRoute } from './invitations.ts'
 
@@ -105,49 +105,44 @@ export const peeringRoutes: Route[] = [
   invitationRoute,
   forgetCopyRoute,
   updatePartnerRoute,
-  {
-    method: 'POST',
-    path: '/v1/peering/token',
+  route('POST', '/v1/peering/token', {
+    scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'write'),
     body: TokenRequest,
     what: 'generates a peering token for another cluster',
     handler: token,
     plain: true,
-  },
-  {
-    method: 'POST',
-    path: '/v1/peering/establish',
+  }),
+  route('POST', '/v1/peering/establish', {
+    scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'write'),
     body: EstablishRequest,
     what: 'establishes a peering with the cluster that generated a token or an invitation',
     handler: establish,
-  },
-  {
-    method: 'GET',
-    path: '/v1/peerings',
+  }),
+  route('GET', '/v1/peerings', {
+    scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'read'),
     takes: ['index', 'wait'],
     what: 'lists peerings',
     handler: list,
-  },
-  {
-    method: 'GET',
-    path: '/v1/peering/*',
+  }),
+  route('GET', '/v1/peering/*', {
+    scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'read'),
     takes: ['index', 'wait'],
     what: 'returns a peering',
     handler: read,
-  },
-  {
-    method: 'DELETE',
-    path: '/v1/peering/*',
+  }),
+  route('DELETE', '/v1/peering/*', {
+    scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'write'),
     what: 'deletes a peering and its imported services',
     handler: remove,
-  },
+  }),
 ]

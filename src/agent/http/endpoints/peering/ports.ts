@@ -29,7 +29,7 @@ import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { type Reply, json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route, type LocalCall } from '../../route.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
@@ -127,7 +127,7 @@ async function demandBound(call: Call, port: Upstream): Promise<void> {
     )
 }
 
-async function put(call: Call): Promise<Reply> {
+async function put(call: LocalCall): Promise<Reply> {
   const request = decodeBody(call.body, PortRequest, texts)
   const { managed } = call.agent
   demandRegistration(call, hostService)
@@ -186,26 +186,22 @@ async function remove(call: Call): Promise<Reply> {
 const isBlocked = blockedWith('/v1/config', '/v1/agent/service/register')
 
 export const portRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: portsPath,
+  route('PUT', portsPath, {
     needs: permission('mesh', 'read'),
     body: PortRequest,
     what: "opens a port for a peer's service; also needs service:write for `host`, and mesh:write to import",
     handler: put,
     agentLocal: true,
     isBlocked,
-  },
-  {
-    method: 'DELETE',
-    path: portsPath,
+  }),
+  route('DELETE', portsPath, {
     scope: 'partition',
     needs: permission('mesh', 'write'),
     body: PortRemoval,
     what: "closes the ports of all hosts for a peer's services, and withdraws their imports",
     handler: remove,
     isBlocked: blockedWith('/v1/config'),
-  },
+  }),
   numberStep.route,
   { ...importStep.route, isBlocked: blockedWith('/v1/config') },
 ]

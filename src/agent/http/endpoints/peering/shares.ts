@@ -15,7 +15,7 @@ import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { guestUrl } from '../../../catalog/guest-urls.ts'
 import { shareNotes } from '../../../sharing/share-notes.ts'
 import { callerOf, distinct } from '../../../sharing/share-request.ts'
@@ -145,27 +145,24 @@ function entryWarnings(call: Call, changes: readonly ShareChange[]): string[] {
 }
 
 export const shareRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: sharesPath,
+  route('GET', sharesPath, {
+    scope: 'partition',
     needs: permission('mesh', 'read'),
     what: 'lists which services of peers can call which services here',
     handler: async call => json(await listShares(call)),
-  },
-  {
-    method: 'PUT',
-    path: sharesPath,
+  }),
+  route('PUT', sharesPath, {
+    scope: 'partition',
     needs: permission('mesh', 'write'),
     body: ShareRequest,
     what: 'shares services atomically; also needs intentions:write, and service:write for members or a Host',
     handler: put,
-  },
-  {
-    method: 'DELETE',
-    path: sharesPath,
+  }),
+  route('DELETE', sharesPath, {
+    scope: 'partition',
     needs: permission('mesh', 'write'),
     body: UnshareRequest,
     what: 'revokes shares, atomically unless their entries exceed 960 KiB; also needs intentions:write',
     handler: remove,
-  },
+  }),
 ]

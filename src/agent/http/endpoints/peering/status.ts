@@ -21,7 +21,7 @@ import { listenOf, peerProtocol } from '../../../snapshots/upstreams.ts'
 import { listShares, viewerOf, sharingSource } from '../../access/sharing.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 
 type StatusCall = Pick<Call, 'agent' | 'unfiltered' | 'caller'>
 
@@ -145,12 +145,11 @@ async function expiriesOf(peering: StoredPeering | undefined, { agent }: StatusC
   return [...cas.map(expiry('CA certificate')), ...callers.flatMap(each => each.certificates.map(expiry(`certificate of ${each.name}`)))]
 }
 
-export const partnerStatusRoute: Route = {
-  method: 'GET',
-  path: statusPath,
+export const partnerStatusRoute = route('GET', statusPath, {
+  scope: 'partition',
   // Only the leader knows the state of the peerings.
   atLeader: true,
   needs: permissions(readsStatus),
   what: "returns each partner's state, shares, imports, last calls and problems",
   handler: async call => json(await readStatus(call)),
-}
+})

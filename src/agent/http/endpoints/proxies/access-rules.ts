@@ -11,7 +11,7 @@ import { badRequest } from '../../errors.ts'
 import { parseJson } from '../../json.ts'
 import { needsNothing } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 
 const maxChain = 8
 const kinds = new Set(['intentions', 'jwt-provider', 'roots'])
@@ -61,9 +61,7 @@ async function accessRules(call: Call): Promise<Reply> {
   return json(hasChanged ? read().response : response)
 }
 
-export const accessRulesRoute: Route = {
-  method: 'PUT',
-  path: accessRulesPath,
+export const accessRulesRoute = route('PUT', accessRulesPath, {
   needs: needsNothing('the request is signed with the certificate of the service'),
   body: 'bytes',
   bodyLimit: accessRulesLimits.bytes,
@@ -72,4 +70,4 @@ export const accessRulesRoute: Route = {
   handler: accessRules,
   agentLocal: true,
   relayed: true,
-}
+})

@@ -5,7 +5,7 @@
 import { serverApi } from '../../../../wire/server-link.ts'
 import { permissions } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 
 async function confirm({ agent, params }: Call): Promise<Reply> {
   const ask = params['ask'] ?? ''
@@ -14,13 +14,12 @@ async function confirm({ agent, params }: Call): Promise<Reply> {
   return json({})
 }
 
-export const confirmRoute: Route = {
-  method: 'PUT',
-  path: '/v1/internal/isthmus/confirm/:ask/:process/:proxy',
+export const confirmRoute = route('PUT', '/v1/internal/isthmus/confirm/:ask/:process/:proxy', {
+  scope: 'partition',
   needs: permissions(() => [{ resource: 'service', access: 'write', of: 'any' }]),
   takes: ['proxy-node'],
   what: 'a proxy confirms that it enforces a change',
   handler: confirm,
   agentLocal: true,
   relayed: true,
-}
+})

@@ -6,7 +6,7 @@ import { KeyRequest, KeyResponse } from '../../../../wire/edge-keys.ts'
 import { permission } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { directOnly, proxyOf, serviceOfProxy } from './internal.ts'
 
 function key(call: Call): Reply {
@@ -22,9 +22,8 @@ function key(call: Call): Reply {
 }
 
 export const edgeKeyRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/edge-key/:proxy',
+  route('PUT', '/v1/internal/isthmus/edge-key/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: KeyRequest,
     what: 'gives an ingress or API gateway the private key of a certificate of its listeners',
@@ -33,5 +32,5 @@ export const edgeKeyRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     directOnly,
-  },
+  }),
 ]

@@ -10,7 +10,7 @@ import { enrolledDescription, joinTokenOf, joinedHostOf, hostTokenDescription } 
 import { needsNothing } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
 import { badRequest } from '../../errors.ts'
 import { managementPolicyId } from '../../../../mesh/acl/builtin-policies.ts'
@@ -74,12 +74,11 @@ export function demandNewHost(call: Call, name: string): void {
   if (node) throw badRequest(`this cluster has a node named ${name}. Choose another name for --host.`)
 }
 
-export const enrolRoute: Route = {
-  method: 'POST',
-  path: enrolPath,
+export const enrolRoute = route('POST', enrolPath, {
+  scope: 'login',
   needs: needsNothing('the join token in the body is the credential'),
   unknownCredential: unknownToken,
   body: EnrolRequest,
   what: 'exchanges the join token of a workload for an ACL token',
   handler: enrol,
-}
+})

@@ -48,7 +48,7 @@ import { httpLimits } from '../../limits.ts'
 import { headersOf, isFromThisHost } from '../../registrant.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route, type CommonCall } from '../../route.ts'
 import { type Asked, permission } from '../../needs.ts'
 import { isStillAllowed } from '../../while-allowed.ts'
 import { confirmRoute } from './confirm.ts'
@@ -61,6 +61,7 @@ import { isGranted, type Permission } from '../../../../mesh/acl/permission.ts'
 import { deltasHeader, DeltaWriter } from '../../../../wire/snapshot-deltas.ts'
 import { snapshotText } from '../../../../wire/snapshot-text.ts'
 import { capabilitiesOf } from '../../../../wire/proxy-capabilities.ts'
+import type { PartitionParts } from '../../parts.ts'
 import { proxyQueryRoutes } from './queries.ts'
 import { marksOf, recordHolder } from './record-holder.ts'
 import { accessRulesRoute } from './access-rules.ts'
@@ -83,7 +84,7 @@ export function proxyOf(asked: Asked): AskedProxy {
   return { proxyId: params['proxy'] ?? '', node, isOwn: isSameName(node, own) }
 }
 
-function unknownProxy(call: Call): MeshError {
+function unknownProxy(call: CommonCall): MeshError {
   const { proxyId, node, isOwn } = proxyOf(call)
   const place = isOwn ? 'on this agent' : `on node ${JSON.stringify(node)}`
   return new MeshError(
@@ -107,7 +108,7 @@ export function serviceOfProxy(asked: Asked): string | undefined {
 function registrarOf(call: Call): Resolved | undefined {
   const { proxyId, isOwn } = proxyOf(call)
   const { localAgent, resolver } = call.agent
-  const secret = isOwn ? localAgent.tokens?.of(proxyId) : call.header(registrationTokenHeader)
+  const secret = isOwn ? localAgent?.tokens?.of(proxyId) : call.header(registrationTokenHeader)
   const resolved = secret && secret !== call.token ? resolver.resolve(secret) : undefined
   return resolved instanceof MeshError ? undefined : resolved
 }
@@ -119,7 +120,7 @@ function demandOfProxy(call: Call, permissions: readonly Permission[]): void {
 }
 
 /** Records a refused token for the traffic summary, because the refused proxy cannot report anything itself. */
-function noteRefused(asked: Asked): void {
+function noteRefused(asked: Asked<PartitionParts>): void {
   const { proxyId, node } = proxyOf(asked)
   const askedAs = proxyKey(asked.query.get(proxyNode) || node, proxyId)
   asked.agent.traffic.refusals.note(askedAs, node, asked.unfiltered.serviceOf(node, proxyId))
@@ -158,7 +159,7 @@ async function snapshot(call: Call): Promise<Reply> {
     start(response) {
       const view = viewOf(call)
       let judged = view()
-      const expose = isOwn ? localAgent.followExposure(proxyId) : undefined
+      const expose = isOwn ? localAgent?.followExposure(proxyId) : undefined
       const deltas = call.header(deltasHeader) === undefined ? undefined : new DeltaWriter()
       const capabilities = capabilitiesOf(name => call.header(name))
       let hasChecks = false
@@ -204,7 +205,7 @@ async function snapshot(call: Call): Promise<Reply> {
       if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, stream)
       if (proxy && registered && isLocalProxy && capabilities.has('queries')) asking = traffic.queries.follow(proxy, () => stream.flush())
       const release = proxy ? recordHolder(call, proxy, facts.process, capabilities.has('cached-plan')) : undefined
-      const replaced = isOwn ? localAgent.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
+      const replaced = isOwn ? localAgent?.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close, so run its health checks at once.
       const onClose = () => {
         stream.close()
@@ -213,7 +214,7 @@ async function snapshot(call: Call): Promise<Reply> {
         asking?.close()
         replaced?.close()
         release?.(isClosedByClient(socket))
-        if (isOwn) localAgent.runChecksNow(proxyId)
+        if (isOwn) localAgent?.runChecksNow(proxyId)
         streaming?.end(isClosedByClient(socket))
       }
       if (response.destroyed) onClose()
@@ -333,13 +334,13 @@ function signed(leaf: Omit<SignResponse, 'spiffeId'> & { uri: string }): Reply {
  * Handles a proxy's report that it is listening. If this agent runs the health checks of the proxy and its app, they run now. Responds once
  * the service's callers have the result, so that the next call succeeds, or after `maxServingMs`.
  */
-async function serving(call: Call): Promise<Reply> {
+async function serving(call: CommonCall): Promise<Reply> {
   const { proxyId, node, isOwn } = proxyOf(call)
   const { localAgent } = call.agent
   const tables = call.unfiltered
   if (!tables.serviceOf(node, proxyId)) throw unknownProxy(call)
   const appId = tables.serviceOf(node, proxyId)?.proxy.destinationServiceId ?? ''
-  if (isOwn) for (const id of [proxyId, appId]) if (id !== '') localAgent.runChecksNow(id)
+  if (isOwn) for (const id of [proxyId, appId]) if (id !== '') localAgent?.runChecksNow(id)
   const untilMs = performance.now() + maxServingMs
   while (!isSettled(tables.checksOfInstance(node, proxyId), tables.checksOfInstance(node, appId))) {
     const leftMs = untilMs - performance.now()
@@ -434,9 +435,8 @@ export const internalRoutes: Route[] = [
   confirmRoute,
   ...proxyQueryRoutes,
   accessRulesRoute,
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/tap/:proxy',
+  route('PUT', '/v1/internal/isthmus/tap/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: 'bytes',
     what: 'a proxy reports the requests that a tap asks for',
@@ -447,10 +447,9 @@ export const internalRoutes: Route[] = [
     atLeader: true,
     mayLag: true,
     directOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/traffic/:proxy',
+  }),
+  route('PUT', '/v1/internal/isthmus/traffic/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: 'bytes',
     bodyLimit: reportLimits.bytes,
@@ -461,10 +460,9 @@ export const internalRoutes: Route[] = [
     relayed: true,
     mayLag: true,
     directOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/default-call/:proxy',
+  }),
+  route('PUT', '/v1/internal/isthmus/default-call/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: DefaultCall,
     what: 'reports a call to the service of a proxy that no intention matches',
@@ -473,10 +471,9 @@ export const internalRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     directOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/way/:proxy',
+  }),
+  route('PUT', '/v1/internal/isthmus/way/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: 'bytes',
     what: 'a mesh gateway reports whether calls to a peer are direct or use reverse sessions',
@@ -485,10 +482,9 @@ export const internalRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     directOnly,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/isthmus/snapshot/:proxy',
+  }),
+  route('GET', '/v1/internal/isthmus/snapshot/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     what: 'streams the configuration of a proxy as JSON lines',
     handler: snapshot,
@@ -498,10 +494,9 @@ export const internalRoutes: Route[] = [
     relayed: true,
     directOnly,
     plain: true,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/names/:proxy',
+  }),
+  route('PUT', '/v1/internal/isthmus/names/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: 'bytes',
     bodyLimit: nameLimits.changeBytes,
@@ -511,10 +506,9 @@ export const internalRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     directOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/sign/:proxy',
+  }),
+  route('PUT', '/v1/internal/isthmus/sign/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: SignRequest,
     what: 'signs the certificate request of a proxy',
@@ -523,15 +517,14 @@ export const internalRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     directOnly,
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/serving/:proxy',
+  }),
+  route('PUT', '/v1/internal/isthmus/serving/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     what: 'a proxy reports that it listens: runs its health checks at once',
     handler: serving,
     takes: [proxyNode],
     agentLocal: true,
     directOnly,
-  },
+  }),
 ]

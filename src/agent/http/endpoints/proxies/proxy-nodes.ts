@@ -15,7 +15,7 @@ import type { Tables } from '../../../catalog/tables/tables.ts'
 import { handlerDemands } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { admitted } from '../catalog/registration-quota.ts'
 import { servicePermissions, writeNode, writeService } from '../catalog/registration-permissions.ts'
 
@@ -71,14 +71,13 @@ function permissionsFor(node: string, services: ProxyNodeReport['services'], tab
 }
 
 export const proxyNodeRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/proxy-node/:node',
+  route('PUT', '/v1/internal/isthmus/proxy-node/:node', {
+    scope: 'partition',
     mayLag: true,
     needs: handlerDemands('service:write for the services on the node; node:write if its name does not begin with one of them'),
     body: ProxyNodeReport,
     what: 'registers the node of a proxy without an agent, with everything on it; without services: removes it',
     handler: report,
     directOnly: 'Permission denied: a proxy must connect to the server directly, not through another proxy',
-  },
+  }),
 ]

@@ -11,7 +11,7 @@ import type { AskableProxy } from '../../../traffic/proxy-queries.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { permissions } from '../../needs.ts'
 import { type Reply, json } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route, type ServerCall } from '../../route.ts'
 import { everythingRead, whyReport } from '../traffic/why.ts'
 
 const timeoutsMs = { probe: 40_000, log: 3000 }
@@ -33,7 +33,7 @@ async function probe(call: Call): Promise<Reply> {
   return json(answer ?? null)
 }
 
-async function recentLogs(call: Call): Promise<Reply> {
+async function recentLogs(call: ServerCall): Promise<Reply> {
   const {
     traffic: { queries },
     logs,
@@ -46,18 +46,15 @@ async function recentLogs(call: Call): Promise<Reply> {
 }
 
 export const proxyQueryRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: probePath,
+  route('GET', probePath, {
+    scope: 'partition',
     needs: permissions(everythingRead),
     what: 'lets a proxy of this host test the endpoints of a call with TLS handshakes; null if none can',
     handler: probe,
     takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url', 'large-packets'],
     isLongPoll: true,
-  },
-  {
-    method: 'GET',
-    path: logsPath,
+  }),
+  route('GET', logsPath, {
     // The warnings of proxies have the paths of requests, as a tap does.
     needs: permissions(() => [
       { resource: 'agent', access: 'read', of: 'all' },
@@ -66,10 +63,9 @@ export const proxyQueryRoutes: Route[] = [
     what: 'returns the recent warnings of the server and of the proxies on this host',
     handler: recentLogs,
     localOnly: 'Permission denied: without ACLs, the logs of proxies are read only over loopback or a unix socket',
-  },
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/answer/:id',
+  }),
+  route('PUT', '/v1/internal/isthmus/answer/:id', {
+    scope: 'partition',
     needs: permissions(() => [{ resource: 'service', access: 'write', of: 'any' }]),
     body: 'bytes',
     bodyLimit: maxAnswerBytes,
@@ -82,5 +78,5 @@ export const proxyQueryRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     mayLag: true,
-  },
+  }),
 ]

@@ -10,7 +10,7 @@ import type { ObservedService } from '../../../observed/observations.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, permission } from '../../needs.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { directOnly, localCaller, proxyOf, reportOf, serviceOfProxy } from '../proxies/internal.ts'
 
 async function report(call: Call): Promise<Reply> {
@@ -60,9 +60,8 @@ function suggestEntries(tables: Tables, observed: readonly ObservedService[], wi
 }
 
 export const observedRoutes: Route[] = [
-  {
-    method: 'PUT',
-    path: '/v1/internal/isthmus/observed/:proxy',
+  route('PUT', '/v1/internal/isthmus/observed/:proxy', {
+    scope: 'partition',
     needs: permission('service', 'write', serviceOfProxy),
     body: 'bytes',
     what: 'a proxy reports its calls with peers; in a pod, also its callers, plaintext and a lost drain',
@@ -71,13 +70,12 @@ export const observedRoutes: Route[] = [
     agentLocal: true,
     relayed: true,
     directOnly,
-  },
-  {
-    method: 'GET',
-    path: suggestionsPath,
+  }),
+  route('GET', suggestionsPath, {
+    scope: 'partition',
     needs: filtered,
     what: 'returns the intentions that allow the recorded calls, and lists plaintext callers',
     handler: suggestions,
     takes: ['k8s-namespace', 'denied'],
-  },
+  }),
 ]

@@ -15,7 +15,7 @@ import type { TapReader } from '../../../traffic/taps.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions, type Asked } from '../../needs.ts'
 import type { Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 
 /** Requests are skipped while more than this many bytes are buffered for a slow reader. */
 const behindBytes = 256 * 1024
@@ -95,9 +95,8 @@ function readerOf(response: ServerResponse): TapReader {
 }
 
 export const tapRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/isthmus/tap',
+  route('GET', '/v1/isthmus/tap', {
+    scope: 'partition',
     // Taps are served by the leader, so that all proxies report to the server that has the reader.
     atLeader: true,
     needs: permissions((asked, caller) => {
@@ -109,5 +108,5 @@ export const tapRoutes: Route[] = [
     handler: tap,
     takes: ['source', 'destination', 'path-prefix', 'failed'],
     plain: true,
-  },
+  }),
 ]

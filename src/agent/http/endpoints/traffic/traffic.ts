@@ -3,7 +3,7 @@ import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, permissions } from '../../needs.ts'
 import { encodedJson, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { scrapeTargets } from './scrape-targets.ts'
 
 const rows = { usual: 200, most: 10_000 } as const
@@ -22,9 +22,8 @@ async function traffic({ agent, caller, query }: Call): Promise<Reply> {
 }
 
 export const trafficRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/isthmus/traffic',
+  route('GET', '/v1/isthmus/traffic', {
+    scope: 'partition',
     // Only the leader knows the state of the peerings.
     atLeader: true,
     mayLag: true,
@@ -32,10 +31,9 @@ export const trafficRoutes: Route[] = [
     what: 'returns recent rates, errors, denials and latency, and current problems',
     handler: traffic,
     takes: ['name', 'limit', 'causes'],
-  },
-  {
-    method: 'GET',
-    path: '/v1/isthmus/scrape-targets',
+  }),
+  route('GET', '/v1/isthmus/scrape-targets', {
+    scope: 'partition',
     // Refuse a token that may read nothing, instead of returning an empty list. Prometheus reports only errors, and would treat an empty
     // list as success.
     needs: permissions(() => [
@@ -44,5 +42,5 @@ export const trafficRoutes: Route[] = [
     ]),
     what: 'lists the metrics ports of all proxies, for http_sd_configs of Prometheus',
     handler: scrapeTargets,
-  },
+  }),
 ]

@@ -15,7 +15,7 @@ import { explain, type Question } from '../../../../mesh/explain/why.ts'
 import { proxyStreams } from '../../../traffic/confirm-change.ts'
 import { badRequest } from '../../errors.ts'
 import { json, type Reply } from '../../reply.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { permissions } from '../../needs.ts'
 import { whatifRoutes } from '../config/whatif.ts'
 import { failingCertificate } from '../peering/guest-confirmation.ts'
@@ -205,15 +205,14 @@ export function everythingRead(): Permission[] {
 }
 
 export const whyRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/isthmus/why',
+  route('GET', '/v1/isthmus/why', {
+    scope: 'partition',
     // Only the leader knows how fresh the data imported from peers is.
     atLeader: true,
     needs: permissions(everythingRead),
     what: 'explains a call step by step: source to destination, named as for `isthmus why`, or gateway to url',
     handler: why,
     takes: ['source', 'destination', 'peer', 'method', 'path', 'header', 'url', 'extended'],
-  },
+  }),
   ...whatifRoutes,
 ]

@@ -12,7 +12,7 @@ import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { LazyList } from '../../json-text.ts'
 import { empty, json, metaHeaders, type Reply } from '../../reply.ts'
 import { refusePeer } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import {
   emptySummary,
   encodeNodeView,
@@ -160,75 +160,65 @@ function metricsProxy(): never {
 }
 
 export const uiRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/services',
+  route('GET', '/v1/internal/ui/services', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'peer', 'filter'],
     what: 'lists services with their health, including imported ones; ?peer=',
     handler: services,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/nodes',
+  }),
+  route('GET', '/v1/internal/ui/nodes', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'peer'],
     what: 'lists nodes with their services and checks, including imported ones; ?peer=',
     handler: nodes,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/node/*',
+  }),
+  route('GET', '/v1/internal/ui/node/*', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'peer'],
     what: 'returns a node with its services and checks; ?peer= for an imported one',
     handler: node,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/exported-services',
+  }),
+  route('GET', '/v1/internal/ui/exported-services', {
+    scope: 'partition',
     needs: filtered,
     takes: ['index', 'wait', 'peer'],
     what: 'lists the services exported to ?peer=',
     handler: exportedServices,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/catalog-overview',
+  }),
+  route('GET', '/v1/internal/ui/catalog-overview', {
+    scope: 'partition',
     needs: permission('operator', 'read'),
     what: 'counts nodes, services and checks by status',
     handler: catalogOverview,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/service-topology/*',
+  }),
+  route('GET', '/v1/internal/ui/service-topology/*', {
+    scope: 'partition',
     needs: permission('service', 'read', named),
     takes: ['index', 'wait', 'kind'],
     what: 'lists the upstreams and downstreams of a service',
     handler: serviceTopology,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/gateway-services-nodes/*',
+  }),
+  route('GET', '/v1/internal/ui/gateway-services-nodes/*', {
+    scope: 'partition',
     needs: permission('service', 'read', named),
     takes: ['index', 'wait'],
     what: 'lists the services of an ingress or terminating gateway with their health',
     handler: gatewayServicesNodes,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/gateway-intentions/*',
+  }),
+  route('GET', '/v1/internal/ui/gateway-intentions/*', {
+    scope: 'partition',
     needs: permission('service', 'read', named),
     takes: ['index', 'wait'],
     what: 'lists the intentions for the services of a gateway',
     handler: gatewayIntentions,
-  },
-  {
-    method: 'GET',
-    path: '/v1/internal/ui/metrics-proxy/*',
+  }),
+  route('GET', '/v1/internal/ui/metrics-proxy/*', {
     needs: needsNothing('the endpoint is not served'),
     what: 'always refused: the web UI needs no metrics provider',
     handler: metricsProxy,
-  },
+  }),
   ...viewRoutes,
 ]

@@ -10,7 +10,7 @@ import { badRequest, errorReply } from '../../errors.ts'
 import { handlerDemands } from '../../needs.ts'
 import type { Reply } from '../../reply.ts'
 import { parseQuery } from '../../request.ts'
-import type { Call, Route } from '../../route.ts'
+import { type Call, type Route, route } from '../../route.ts'
 import { SharedViews, type SharedView } from '../../ui/shared-views.ts'
 import { versionOf } from '../../ui/view-state.ts'
 import type { View } from '../../ui/view.ts'
@@ -97,9 +97,8 @@ function untilOutdated(found: readonly Found[], { unfiltered, caller, signal }: 
 }
 
 export const viewRoutes: Route[] = [
-  {
-    method: 'GET',
-    path: viewsPath,
+  route('GET', viewsPath, {
+    scope: 'partition',
     // Only the leader knows how fresh the data imported from peers is.
     atLeader: true,
     needs: handlerDemands('for each view, what the endpoint with the same data needs'),
@@ -108,5 +107,5 @@ export const viewRoutes: Route[] = [
     what: 'for the web UI: waits until one of several views changes',
     isBlocked: (prefixes, query) => blockedViews(prefixes).some(name => query.all('view').some(each => parseAsked(each).name === name)),
     handler: watch,
-  },
+  }),
 ]

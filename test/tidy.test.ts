@@ -380,7 +380,7 @@ const layers = {
   'src/mesh':
     'names filter config match catalog routing sharing acl peering snapshot records balance authorization plan edge validation envoy explain access',
   'src/agent':
-    'lib store catalog audit backup kv local servers agentless acl ca config tls dns peering members sharing snapshots traffic apps diagnostics observed apply notify grpc xds client http self telemetry data cluster partitions listeners .',
+    'lib store catalog audit backup kv local servers agentless acl ca config tls dns peering members sharing snapshots traffic apps diagnostics observed apply notify grpc xds client http self telemetry data cluster partitions listeners wiring .',
   'src/proxy':
     'link keys io mux sockets http1 telemetry http2 identity upstream control quotas outbound inbound terminating gateway edge by-name capture . shared',
 }

@@ -148,10 +148,10 @@ export interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'rel
   serveNodes?: NodeAccess['start']
 }
 
-async function openClient(config: AgentConfig, means: JoinSettings, context: ClientOptions): Promise<OpenedAgent> {
+async function openClient(config: AgentConfig, settings: JoinSettings, context: ClientOptions): Promise<OpenedAgent> {
   const { wireClient } = await import('./client-agent.ts')
   const { startClientDnsServer } = await import('./client/dns/server.ts')
-  const { parts, ca, relay, names, dnsToken, left } = await wireClient(config, means, context)
+  const { parts, ca, relay, names, dnsToken, left } = await wireClient(config, settings, context)
   const { metrics, resolver } = parts
   const dns = { names, metrics, resolver, defaultToken: dnsToken, logger: context.logger, datacenter: parts.config.datacenter }
   return {

@@ -1,7 +1,7 @@
 /**
  * Wires the control plane of a server: creates each component once, in the order of their dependencies, and closes them in reverse order.
- * Only two other files create components of a server: partitions/partition-services.ts, for all admin partitions, and partition-parts.ts,
- * for the non-default ones.
+ * The steps of single features are in the folder `wiring`. partitions/partition-services.ts creates the components of every admin
+ * partition, and partition-parts.ts those of the non-default ones.
  */
 import { hostPort } from '../lib/net/address.ts'
 import { systemClock } from '../lib/clock.ts'
@@ -9,35 +9,25 @@ import { Closing } from '../lib/closing.ts'
 import { LogTap, type Logger } from '../lib/log.ts'
 import { createRegistry } from '../lib/metrics.ts'
 import { kubernetesBuildName } from '../lib/version.ts'
-import { dnsAddressMeta, hostService, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
-import { AccessControl, type AccessControlOptions } from './acl/access-control.ts'
-import { ManagedServices } from './apps/managed-services.ts'
-import { identitiesInStore, SidecarsToken } from './apps/sidecars-token.ts'
 import { watchAccessVersion } from './backup/access-version.ts'
 import { keepDailyBackups } from './backup/daily-backups.ts'
 import { activateStagedRoots } from './ca/root-activation.ts'
-import { collectPending } from './catalog/pending-changes.ts'
 import { serveHostMetrics } from './telemetry/host-metrics.ts'
 import { awaitedParties } from './http/access/roots.ts'
-import { CertificateAuthority } from './ca/authority.ts'
 import { Backup } from './backup/backup.ts'
 import { bootstrapEntries } from './catalog/entries/bootstrap-entries.ts'
 import { ConfigEntries } from './catalog/entries/config-entries.ts'
 import { ConfiguredServices } from './local/configured-services.ts'
-import { RegistrationTokens } from './local/registration-tokens.ts'
-import { LocalAgent } from './local/local-agent.ts'
-import { apiPrograms } from './local/script-proofs.ts'
-import { TokenCatalog } from './local/token-catalog.ts'
 import type { AgentConfig } from './config/load.ts'
 import { startDnsServer, type DnsPartition, type DnsServerOptions } from './dns/server.ts'
-import { startGrpcServer, type GrpcServer } from './grpc/server.ts'
+import type { GrpcServer } from './grpc/server.ts'
 import { clusterHealth } from './http/endpoints/operator/autopilot.ts'
 import { Coordinates } from './http/endpoints/catalog/coordinate.ts'
 import { UserEvents } from './http/endpoints/kv/event.ts'
 import { serverMetrics } from './http/endpoints/agent/server-metrics.ts'
-import { consulVersion, type ServerParts } from './http/parts.ts'
+import type { ServerParts } from './http/parts.ts'
 import { Notifier } from './notify/notifier.ts'
-import { Peerings, type PeeringsOptions } from './peering/peerings.ts'
+import { Peerings } from './peering/peerings.ts'
 import { openData } from './data/open-data.ts'
 import { certificateSeconds } from './data/open-engine.ts'
 import { openNodeAccess } from './cluster/serve-nodes.ts'
@@ -49,14 +39,13 @@ import { storeMetrics } from './store/metrics.ts'
 import type { Migration } from './store/migration.ts'
 import type { Store } from './store/store.ts'
 import { whenReadAgain } from './store/keep-watching.ts'
-import { withManagementToken } from './self/own-access.ts'
-import { factsOf, ownNode } from './self/own-facts.ts'
+import { factsOf } from './self/own-facts.ts'
 import { warnOfRestartSettings } from './config/reloading.ts'
 import { meshMetrics } from './diagnostics/metrics.ts'
 import type { Traffic } from './diagnostics/traffic.ts'
 import { WriteFailures } from './traffic/write-failures.ts'
 import { firstAclRecords } from './acl/partition-access.ts'
-import { checksumFormat, partitionsFormat } from './catalog/open-store.ts'
+import { partitionsFormat } from './catalog/open-store.ts'
 import { PartitionRecords } from './catalog/partition-records.ts'
 import { wirePartition } from './partitions/partition-parts.ts'
 import { partitionServices } from './partitions/partition-services.ts'
@@ -64,6 +53,9 @@ import { Partitions } from './partitions/partitions.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { AgentOptions, OpenedAgent } from './agent.ts'
 import { dataPlace } from './config/data-place.ts'
+import { openAccessControl, openCa } from './wiring/server-identity.ts'
+import { openPeering } from './wiring/server-peering.ts'
+import { openOwnServices, openManagedServices } from './wiring/server-host.ts'
 
 export async function openServer(config: AgentConfig, context: WiringOptions): Promise<OpenedAgent> {
   const { parts, names, peerings, peerPort, grpcTlsPort, left } = await wireAgent(config, context)
@@ -141,54 +133,13 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const forAcl = { records: aclRecords, hasOtherServers: !servers.isAlone }
     const acl = await openAccessControl(config, { ...forAcl, store, leaderStore, isLeading, tables, clock, logger }, closing)
     let clockLagMs = () => 0
-    const clusterId = config.connect.caConfig['cluster_id']
-    const ca = closing.keep(
-      await CertificateAuthority.open({
-        store,
-        leaderStore,
-        isLeading,
-        tables,
-        datacenter,
-        clock,
-        logger,
-        clusterId: typeof clusterId === 'string' ? clusterId : undefined,
-        provider: config.connect.caProvider,
-        initialConfig: config.connect.caConfig,
-        olderServers: () => servers.olderThan(checksumFormat),
-        clockLagMs: () => clockLagMs(),
-      }),
-    )
+    const ca = await openCa(config, { store, leaderStore, tables, servers, clockLagMs: () => clockLagMs(), clock, logger }, closing)
     const shared = servers.isAlone ? { store: leaderStore } : { store, servers }
     const forPeers = { ...shared, tables, ca, datacenter, clock, logger, metrics, build: options.extension && kubernetesBuildName }
     const { peerings, peerPort } = await openPeering(config, forPeers, closing)
     const grpcTlsPort = peerPort?.port
 
-    const node = ownNode(config, localNode.id)
-    const ownCatalog = new TokenCatalog({ catalog, tables, logger, mayRegister: (token, needed) => acl.mayRegister(token, needed) })
-    ownCatalog.define(config)
-    const localAgent = new LocalAgent({
-      store,
-      tables,
-      catalog: ownCatalog,
-      node,
-      tokens: await RegistrationTokens.open(store),
-      data: localNode.data,
-      trustsCatalog: localNode.isFirst,
-      ...(!servers.isAlone && { others: servers }),
-      clock,
-      logger,
-      sidecarPorts: config.sidecarPorts,
-      exposePorts: config.exposePorts,
-      serverService: {
-        // Consul registers its RPC port here. isthmus has no such RPC, so this is the port at which other machines reach the server.
-        port: grpcTlsPort ?? 0,
-        meta: serverMeta(grpcTlsPort),
-      },
-      checkUpdateIntervalMs: config.checkUpdateIntervalMs,
-      apiPrograms: apiPrograms(store, acl.resolver),
-    })
-    closing.keep(localAgent)
-    await localAgent.start()
+    const { node, ownCatalog, localAgent } = await openOwnServices(config, { ...data, localNode, acl, grpcTlsPort, clock, logger }, closing)
     const keepProtocols = () => keepOlderProtocols(data.configEntries, logger)
     await keepProtocols()
     await bootstrapEntries(config.configEntries.bootstrap, data.configEntries, logger)
@@ -304,12 +255,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     }
     const mesh = { ca, peerings, snapshots, traffic }
     const centralConfig = () => Promise.resolve(tables.configEntry('proxy-defaults', 'global').value?.config)
-    const sidecarsToken = new SidecarsToken(identitiesInStore(acl.tokens), () => facts.nodeMeta[sidecarsTokenMeta])
-    const collect = (registered: string[]) => collectPending(node.node, registered, data)
-    const needsHost = () => dnsAddressMeta in facts.nodeMeta
-    const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, needsHost, clock, logger }))
-    const closedPorts = () => tables.pendingChanges.get(node.node, hostService).topics
-    closing.keep(tables.subscribe(closedPorts, () => void managed.settleAll()))
+    const managed = openManagedServices({ ...data, localAgent, acl, facts, clock, logger }, closing)
     const parts = {
       config: facts,
       managed,
@@ -366,72 +312,10 @@ function openOthers(options: ServerLinksOptions & Omit<ServerRelayOptions, 'link
   return closing.keep(new ServerRelay({ ...options, links }))
 }
 
-async function openAccessControl(
-  config: AgentConfig,
-  parts: Pick<AccessControlOptions, 'store' | 'leaderStore' | 'isLeading' | 'tables' | 'hasOtherServers' | 'records' | 'clock' | 'logger'>,
-  closing: Closing,
-): Promise<AccessControl> {
-  const { defaultIntentionPolicy, needsAcls: openAddress, secure, datacenter, nodeName: node, dataDir } = config
-  const settings = secure ? withManagementToken(config.acl, dataDir, parts) : config.acl
-  const acl = closing.keep(
-    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }),
-  )
-  await acl.start()
-  return acl
-}
-
 function resolvable(): { promise: Promise<void>; resolve: () => void } {
   let resolve = () => {}
   const promise = new Promise<void>(done => (resolve = done))
   return { promise, resolve }
-}
-
-/** Creates the peerings and the gRPC server for other clusters. New peering tokens contain its port once it is listening. */
-async function openPeering(
-  config: AgentConfig,
-  parts: Omit<PeeringsOptions, 'addresses' | 'locality' | 'enabled' | 'allowPlaintext' | 'ca'> & { ca: CertificateAuthority },
-  closing: Closing,
-): Promise<{ peerings: Peerings; peerPort: GrpcServer | undefined }> {
-  let peerPort: GrpcServer | undefined
-  const { moreListeners } = config
-  const { grpcTls } = config.listeners
-  const peerings = new Peerings({
-    ...parts,
-    locality: config.locality,
-    addresses: () => (peerPort === undefined ? [] : [hostPort(config.advertiseAddrWan, peerPort.port)]),
-    enabled: { peering: config.peering.enabled, connect: config.connect.enabled, grpcTls: grpcTls !== undefined },
-    allowPlaintext: config.peering.allowPlaintext,
-  })
-  closing.keep(peerings)
-  if (grpcTls) {
-    const { ca, logger, clock } = parts
-    const server = await startGrpcServer({
-      address: grpcTls.host,
-      port: grpcTls.port,
-      more: moreListeners.grpcTls.map(({ host }) => host),
-      rules: config.tls.grpc,
-      ca,
-      peerings,
-      logger,
-      clock,
-    })
-    peerPort = closing.keep(server)
-  }
-  return { peerings, peerPort }
-}
-
-/** Metadata of the `consul` service that Consul's own tools expect of a server. */
-function serverMeta(grpcTlsPort: number | undefined): Record<string, string> {
-  return {
-    ...(grpcTlsPort !== undefined && { grpc_tls_port: String(grpcTlsPort) }),
-    non_voter: 'false',
-    raft_version: '3',
-    read_replica: 'false',
-    serf_protocol_current: '2',
-    serf_protocol_max: '5',
-    serf_protocol_min: '1',
-    version: consulVersion,
-  }
 }
 
 async function keepOlderProtocols(configEntries: ConfigEntries, logger: Logger): Promise<void> {

@@ -1,0 +1,44 @@
+/** Wires a server's access control and certificate authority. */
+import { Closing } from '../../lib/closing.ts'
+import { AccessControl, type AccessControlOptions } from '../acl/access-control.ts'
+import { CertificateAuthority, type CertificateAuthorityOptions } from '../ca/authority.ts'
+import type { AgentConfig } from '../config/load.ts'
+import { withManagementToken } from '../self/own-access.ts'
+import { checksumFormat } from '../catalog/open-store.ts'
+import type { Servers } from '../servers/servers.ts'
+
+export async function openAccessControl(
+  config: AgentConfig,
+  parts: Pick<AccessControlOptions, 'store' | 'leaderStore' | 'isLeading' | 'tables' | 'hasOtherServers' | 'records' | 'clock' | 'logger'>,
+  closing: Closing,
+): Promise<AccessControl> {
+  const { defaultIntentionPolicy, needsAcls: openAddress, secure, datacenter, nodeName: node, dataDir } = config
+  const settings = secure ? withManagementToken(config.acl, dataDir, parts) : config.acl
+  const acl = closing.keep(
+    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }),
+  )
+  await acl.start()
+  return acl
+}
+
+export async function openCa(
+  { datacenter, connect }: AgentConfig,
+  {
+    servers,
+    ...parts
+  }: Pick<CertificateAuthorityOptions, 'store' | 'leaderStore' | 'tables' | 'clockLagMs' | 'clock' | 'logger'> & { servers: Servers },
+  closing: Closing,
+): Promise<CertificateAuthority> {
+  const clusterId = connect.caConfig['cluster_id']
+  return closing.keep(
+    await CertificateAuthority.open({
+      ...parts,
+      datacenter,
+      isLeading: () => servers.isLeading,
+      clusterId: typeof clusterId === 'string' ? clusterId : undefined,
+      provider: connect.caProvider,
+      initialConfig: connect.caConfig,
+      olderServers: () => servers.olderThan(checksumFormat),
+    }),
+  )
+}

@@ -11,7 +11,6 @@ import { systemClock } from '../lib/clock.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import { followAddress } from '../lib/net/follow-address.ts'
 import type { Logger } from '../lib/log.ts'
-import { isOwnAddress } from '../lib/net/own-addresses.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { CheckStatus } from '../mesh/catalog/check.ts'
 import type { NodeService, ServiceDefinition } from '../mesh/catalog/service.ts'
@@ -259,9 +258,8 @@ export class NodeRegistration implements Registration {
       // Called if another process has taken the node's name, for example while the server was unreachable.
       onTaken: () => this.#rename(),
     })
-    // Follow changes of the host's address only if the node's address was detected and belongs to this host. A configured, NAT-translated
-    // or loopback address stays fixed.
-    if (this.#options.address !== undefined || isLoopbackHost(place.address) || !isOwnAddress(place.address)) return
+    // A configured or loopback address stays fixed. A detected one is followed even if the host has lost it already.
+    if (this.#options.address !== undefined || isLoopbackHost(place.address)) return
     const derive = () => this.#ownAddress().catch(() => undefined)
     this.#following = followAddress({
       first: place.address,

@@ -4,6 +4,7 @@ import type { AddressInfo } from 'node:net'
 import { Readable } from 'node:stream'
 import t from 'tap'
 import { NodeChecks } from '../../src/registration/node-checks.ts'
+import { NodeRegistration, proxyNodeVariable } from '../../src/registration/node-registration.ts'
 import { addressTowards } from '../../src/registration/way-to-server.ts'
 import { expandService, readService, reserveSidecarPort } from '../../src/registration/service-file.ts'
 import { silentLogger } from '../../src/lib/log.ts'
@@ -116,3 +117,25 @@ t.test('checks report a change of status at once, and a new output alone later',
 })
 
 t.end()
+
+t.test('a node follows an address that its host has lost before the registration is opened', async t => {
+  // With only a TTL check, nothing dials these addresses.
+  const dir = t.testdir({ 'api.hcl': 'service { name = "api" port = 1 connect { sidecar_service { check { name = "up" ttl = "1h" } } } }' })
+  const registration = new NodeRegistration({
+    definition: await readService(`${dir}/api.hcl`, context, 'files'),
+    server: { url: 'http://127.0.0.1:1' },
+    node: undefined,
+    address: undefined,
+    addressOfAgent: async () => '192.0.2.21',
+  })
+  process.env[proxyNodeVariable] = JSON.stringify({ id: 'id', name: 'api--vm', address: '192.0.2.11', port: 1 })
+  t.teardown(async () => {
+    await registration.handedOver()
+    Reflect.deleteProperty(process.env, proxyNodeVariable)
+  })
+  await registration.takeOver(silentLogger())
+  await t.resolves(
+    until('it has moved', async () => process.env[proxyNodeVariable]!.includes('192.0.2.21')),
+    'to the new address',
+  )
+})

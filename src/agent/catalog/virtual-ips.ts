@@ -3,8 +3,9 @@
  * address has its own key, so that two processes cannot assign it twice. That key, the reservation, stays when the service goes, so a name
  * that returns gets its address again, and no other name ever does.
  */
-import { MeshError } from '../../lib/errors.ts'
+import { randomInt } from 'node:crypto'
 import type { NodeService } from '../../mesh/catalog/service.ts'
+import { isHostOfUp } from '../../mesh/catalog/single-host.ts'
 import type { UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import type { Compare, Op } from '../store/store.ts'
 import { putRecord, type Proposal } from './commit.ts'
@@ -27,6 +28,11 @@ const maxUnusedPerPeer = 10_000
 export class VirtualIps {
   readonly #tables: Tables
   #last = 0
+  /**
+   * True if the sequence continues at a random position. The programs of a host of `isthmus up` keep an address while the host is set up
+   * anew or restored, and a sequence from 240.0.0.1 would then lead them to another partner.
+   */
+  #isScattered = false
 
   constructor(tables: Tables) {
     this.#tables = tables
@@ -76,11 +82,16 @@ export class VirtualIps {
   }
 
   #next(): string {
-    this.#last = Math.max(this.#last, this.#tables.reservations.highestOffset)
-    while (this.#last < maxOffset) {
-      const address = addressOf(++this.#last)
-      if (!this.#tables.virtualIpHolder(address)) return address
+    const tables = this.#tables
+    if (!this.#isScattered) {
+      this.#last = Math.max(this.#last, tables.reservations.highestOffset)
+      this.#isScattered = this.#last >= maxOffset || tables.gateways().value.some(({ node }) => isHostOfUp(node.meta))
+      if (this.#isScattered) this.#last = randomInt(maxOffset)
     }
-    throw new MeshError('unavailable', 'all virtual addresses of this partition have been assigned; use another partition')
+    for (;;) {
+      this.#last = (this.#last % maxOffset) + 1
+      const address = addressOf(this.#last)
+      if (!tables.virtualIpHolder(address) && !tables.reservations.at(address).value) return address
+    }
   }
 }

@@ -9,6 +9,7 @@ import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
 import { VirtualIps } from '../../../src/agent/catalog/virtual-ips.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { CheckServiceNode, NodeService } from '../../../src/mesh/catalog/service.ts'
+import { sidecarsTokenMeta } from '../../../src/mesh/catalog/single-host.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { MemoryDisk, MemoryStore } from '../store/memory-store.ts'
 import { catalogScene, type CatalogScene } from '../../support/scenes/catalog-scene.ts'
@@ -286,6 +287,17 @@ t.test('a name keeps its virtual address, and no other name gets it', async t =>
     t.not(await imported(`after-${name}`), held, `${name}: a new name gets another address`)
     t.equal(await imported(name), held, `${name}: the name gets its address again`)
   }
+})
+
+t.test("a host of `up` that is set up anew does not give a partner another's address", async t => {
+  const firstAddressOf = async (peer: string) => {
+    const { catalog, tables } = await scene(t)
+    const { service } = instance('host', 'gateway', { kind: 'mesh-gateway', port: 8443 })
+    await catalog.register({ node: 'host', address: '127.0.0.1', nodeMeta: { [sidecarsTokenMeta]: 'accessor' }, service })
+    await catalog.replaceImported(peer, 'db-sidecar-proxy', [synthetic('db')], 1)
+    return tables.virtualIp('db', peer).value
+  }
+  t.not(await firstAddressOf('acme'), await firstAddressOf('globex'))
 })
 
 t.test("only a peer's oldest unused reservations are surplus", async t => {

@@ -83,6 +83,14 @@ if (enterNetwork()) {
     t.equal((await curl(pod.enter, `http://${router.ipv4}:15001/`)).code, 7, 'nor is another host')
     t.equal(scene.apiApp.requests(), served)
 
+    const squat = `http.createServer((_, r) => r.end('stranger')).listen(15001, '${captureAddress('idle')}', () => console.log('up'))`
+    const squatter = start(process.execPath, ['-e', `process.setuid(1003); ${squat}`])
+    t.teardown(() => squatter.stop('SIGKILL'))
+    await until('a stranger has the capture port of a stopped sidecar', async () => squatter.log().includes('up'))
+    t.match((await redirect('--service idle --app-uid 1004 --proxy-uid 0')).stderr, 'user 1003 has the capture port', 'it is named')
+    t.equal((await curl(asUser(1004), '--connect-timeout', '1', `http://${address}/`)).code, 28, 'it gets no call of the app')
+    await redirect('--undo --app-uid 1004')
+
     t.match((await redirect('--undo --app-uid 1001')).stdout, /Removed.*user 1002 remain/s)
     await redirect('--undo --app-uid 1002')
     t.equal(await rules(), before)

@@ -27,6 +27,9 @@ export interface Redirection {
   excludedNetworks: string[]
 }
 
+/** Matches the packet with which a listener accepts a connection. `meta skuid` is then the listener's user. */
+export const synAck = 'tcp flags & (syn | ack) == syn | ack'
+
 const tableOf = (appUid: number | undefined) => `table inet isthmus${appUid === undefined ? '' : `_uid_${appUid}`}`
 
 /** Returns the rules that delete the table. They declare the table first, because deleting a missing table fails. */
@@ -40,6 +43,7 @@ export function redirectRules(redirection: Redirection): string {
   const chains = [
     dnsZone(redirection),
     chain('output', outboundRules(redirection)),
+    listenerFilter(redirection),
     dnsSource(redirection),
     app ? '' : chain('prerouting', inbound),
     udpFilter(redirection),
@@ -50,6 +54,14 @@ export function redirectRules(redirection: Redirection): string {
 function exemptions({ excludedUids, proxyIds }: Redirection): string[] {
   const ofProxy = proxyIds ? [`meta skuid ${proxyIds.uid} meta skgid ${proxyIds.gid} return`] : []
   return [...ofProxy, ...excludedUids.map(uid => `meta skuid ${uid} return`)]
+}
+
+/** On a shared host, keeps another user's program that has taken the capture port from accepting the app's connections. */
+function listenerFilter({ app, outboundPort, excludedUids, proxyIds }: Redirection): string {
+  if (!app) return ''
+  const uids = [...new Set([...(proxyIds ? [proxyIds.uid] : []), ...excludedUids])].join(', ')
+  const rule = `ct status dnat ip saddr ${app.address} tcp sport ${outboundPort} ${synAck} meta skuid != { ${uids} } drop`
+  return chain('output', [rule], 'filter', 0, 'listener')
 }
 
 /** Drops inbound UDP except to the open ports, because intentions do not apply to UDP. Responses to the app's own datagrams pass. */

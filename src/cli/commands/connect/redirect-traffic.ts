@@ -142,7 +142,7 @@ async function redirectionOf(flags: Flags, client: AgentClient, context: CliCont
  * only there.
  */
 function sidecarDns(host: string, flags: Flags, context: CliContext): HostPort {
-  const listens = (port: number) => isListening({ host, port }, flags, context) === true
+  const listens = (port: number) => Boolean(listenersAt({ host, port }, flags, context)?.length)
   return {
     host,
     port: !flags.print && listens(capturePorts.dns) && !listens(capturePorts.dnsRelay) ? capturePorts.dns : capturePorts.dnsRelay,
@@ -150,9 +150,13 @@ function sidecarDns(host: string, flags: Flags, context: CliContext): HostPort {
 }
 
 /** Returns undefined if the `ss` program is missing or fails. */
-function isListening({ host, port }: HostPort, flags: Flags, context: CliContext): boolean | undefined {
-  const { status, stdout } = run(['ss', '-Hltn', 'src', `${host}:${port}`], '', flags, context)
-  return status === 0 ? stdout !== '' : undefined
+function listenersAt({ host, port }: HostPort, flags: Flags, context: CliContext): { uid: number }[] | undefined {
+  const { status, stdout } = run(['ss', '-Hltne', 'src', `${host}:${port}`], '', flags, context)
+  if (status !== 0) return undefined
+  return stdout
+    .split('\n')
+    .filter(Boolean)
+    .map(line => ({ uid: Number(/ uid:(\d+)/.exec(line)?.[1] ?? 0) }))
 }
 
 /** Returns the ports on which the sidecar serves exposed paths, checks and metrics. They are excluded from inbound capture. */
@@ -194,7 +198,10 @@ function undo(rules: string, flags: Flags, context: CliContext): string {
 function* warningsOf({ app, outboundPort, dns }: Redirection, flags: Flags, context: CliContext): Generator<string> {
   if (flags.dns && dns?.port === capturePorts.dns)
     yield 'the sidecar runs an earlier release, which sends all queries to the servers of resolv.conf: upgrade it, then run this command again'
-  if (isListening({ host: app?.address ?? '127.0.0.1', port: outboundPort }, flags, context) === false) {
+  const listeners = listenersAt({ host: app?.address ?? '127.0.0.1', port: outboundPort }, flags, context)
+  const other = app && listeners?.find(({ uid }) => uid !== flags.proxyUid && !flags.excludeUid?.includes(uid))
+  if (other) yield `a program of user ${other.uid} has the capture port, so captured connections fail: stop it, or correct --proxy-uid`
+  if (listeners?.length === 0) {
     const lost = flags.dns ? 'captured connections and all DNS queries' : 'captured connections'
     yield `no transparent sidecar${flags.service ? ` of ${flags.service}` : ''} listens yet, so ${lost} fail: start it, or check its name and Mode`
   }

@@ -162,7 +162,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/notify',
-    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog', 'src/agent/diagnostics/notified-problems.ts'],
+    src: [...everyMesh, 'src/agent/store', 'src/agent/catalog', 'src/agent/servers', 'src/wire'],
     packages: ['node:*'],
     why: 'posts the problems that others find',
   },

@@ -31,6 +31,7 @@ import type { RelayRequest } from './http/server.ts'
 import { LocalAgent } from './local/local-agent.ts'
 import { openLocalNode } from './local/local-node.ts'
 import { ofClientAgent } from './diagnostics/notified-problems.ts'
+import type { Subject } from '../wire/notified-problems.ts'
 import { Notifier } from './notify/notifier.ts'
 import { factsOf, ownNode } from './self/own-facts.ts'
 import { warnOfRestartSettings } from './config/reloading.ts'
@@ -142,11 +143,11 @@ export async function wireClient(given: AgentConfig, settings: JoinSettings, opt
   const needsHost = () => dnsAddressMeta in config.nodeMeta
   const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, needsHost, clock, logger }))
   void managed.start()
-  const read = async () => ofClientAgent(nodeName, connection.isUp)
+  const read = async (open: readonly Subject[]) => ofClientAgent(nodeName, connection.isUp, open)
   const parts = {
     config: facts,
     managed,
-    notifier: closing.keep(new Notifier({ config, isPosting: () => true, read, store, clock, logger })),
+    notifier: closing.keep(new Notifier({ config, isResponsible: () => true, read, store, clock, logger })),
     askServer: (path: string, token: string, body: object) => askServer(relay, path, token, body),
     tables,
     localAgent,

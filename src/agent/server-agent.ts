@@ -26,7 +26,8 @@ import { Coordinates } from './http/endpoints/catalog/coordinate.ts'
 import { UserEvents } from './http/endpoints/kv/event.ts'
 import { serverMetrics } from './http/endpoints/agent/server-metrics.ts'
 import type { ServerParts } from './http/parts.ts'
-import { Notifier } from './notify/notifier.ts'
+import type { Notifier } from './notify/notifier.ts'
+import { openServerNotifier } from './wiring/server-notifier.ts'
 import { Peerings } from './peering/peerings.ts'
 import { openData } from './data/open-data.ts'
 import { certificateSeconds } from './data/open-engine.ts'
@@ -222,10 +223,16 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       : openOthers({ servers, tables, ca, datacenter, defaultToken: serving.defaultToken, clock, logger }, closing)
     const health = () => clusterHealth({ servers, others, roster, tables })
     const later = { roster: () => roster, nodes: () => nodes, hookFailures: () => notifier.failures }
-    const traffic: Traffic = services.openTraffic({ servers, others, writes, health, backup, ...later })
-    const notifier: Notifier = closing.keep(
-      new Notifier({ config, isPosting: isLeading, read: () => traffic.toNotify(), store, clock, logger }),
-    )
+    const traffic: Traffic = services.openTraffic({
+      servers,
+      others,
+      writes,
+      health,
+      backup,
+      dataDir: config.etcd && config.dataDir,
+      ...later,
+    })
+    const notifier: Notifier = closing.keep(openServerNotifier({ config, servers, others, traffic, store, clock, logger }))
     const access = {
       ...names,
       store,

@@ -12,6 +12,8 @@ export const hostNameLimits = {
   /** Limits for each peer, beyond the services that the operator has named. Every lookup of the host reads all of /etc/hosts. */
   imported: 1000,
   notImported: 100,
+  /** The most names that the root process accepts. */
+  names: 20_000,
   fileBytes: 8 * 1024 * 1024,
 } as const
 
@@ -20,6 +22,16 @@ export const nowhere = '255.255.255.255'
 
 /** A name at which the sidecar only sends `greeting`, so that a test of the names calls no partner. */
 export const probe = { name: 'probe.isthmus.consul', address: '254.255.255.254', greeting: 'isthmus\n' } as const
+
+export const maxFaultNames = 5
+
+/** A finding of the check of a host's names. `names` are the first of the `count` names that it affects, unless it affects all. */
+export interface NamesFault {
+  code: string
+  detail?: string | undefined
+  names?: string[] | undefined
+  count?: number | undefined
+}
 
 /** The address of each name. */
 export type HostNameTable = ReadonlyMap<string, string>
@@ -33,10 +45,20 @@ export function encodeHostNames(table: HostNameTable): string {
   return Array.from(table, ([name, address]) => `${address} ${name}\n`).join('')
 }
 
-/** Skips every line that is not a virtual address and one host name. */
-export function decodeHostNames(text: string): HostNameTable {
+/** The first line of the file has the port at which the sidecar accepts the redirected connections. */
+export const encodeCapturePort = (port: number) => `port ${port}\n`
+
+/** Returns undefined for the file of an earlier release, whose sidecar has the default port. */
+export function decodeCapturePort(text: string): number | undefined {
+  const port = Number(/^port (\d{4,5})\n/.exec(text)?.[1])
+  return port >= 1024 && port <= 65_535 ? port : undefined
+}
+
+/** Skips every line that is not a virtual address and one host name, and all names beyond the limit. */
+export function decodeHostNames(text: string, limit: number = hostNameLimits.names): HostNameTable {
   const table = new Map<string, string>()
   for (const line of text.split('\n')) {
+    if (table.size >= limit) break
     const [address = '', name = '', ...rest] = line.split(' ', 3)
     if (rest.length === 0 && isIPv4(address) && isVirtualAddress(address) && isHostName(name)) table.set(name, address)
   }

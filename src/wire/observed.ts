@@ -1,5 +1,6 @@
 /** The reports of a proxy about its calls, and the intentions that a server suggests from them. */
 import * as z from 'zod'
+import { maxFaultNames, type NamesFault } from './host-names.ts'
 
 /** PUT ObservedReport -> ObservedReply. */
 export const observedPath = (proxyId: string) => `/v1/internal/isthmus/observed/${encodeURIComponent(proxyId)}`
@@ -39,9 +40,19 @@ export const PeerCall = z.object({
 })
 export type PeerCall = z.infer<typeof PeerCall>
 
+const text = z.string().max(256)
+
+export const NamesFaults: z.ZodType<NamesFault[]> = z
+  .array(
+    z.object({ code: text, detail: text.optional(), names: z.array(text).max(maxFaultNames).optional(), count: z.number().optional() }),
+  )
+  .max(8)
+
 export const ObservedReport = z.object({
   sightings: z.array(Sighting).max(maxSightings),
   peerCalls: z.array(PeerCall).max(maxSightings).default([]),
+  /** The result of the check of the host's names, from the sidecar of `host`. It replaces the previous one. */
+  namesFaults: NamesFaults.optional(),
 })
 
 /** `again` has the indexes of the sightings to repeat, because the server cannot identify their source yet. */

@@ -14,6 +14,8 @@ export const serverApi = {
   denials: '/servers/denials',
   /** {} -> HeardProxies (traffic-report.ts). */
   traffic: '/servers/traffic',
+  /** OpenProblems -> ProblemReading (notified-problems.ts). The server that posts the problems asks the leader for them. */
+  problems: '/servers/problems',
   /** OpenTaps -> {}. The leader tells the other servers which traffic taps are open. */
   taps: '/servers/taps',
   /** ConcernedProxies -> ProxyStreams. Asks a server which of its proxies that a change affects have confirmed the change. */

@@ -3,6 +3,7 @@
  * window and replaces the previous one, so it can safely be lost, repeated or sent to another server. Unknown fields are ignored.
  */
 import * as z from 'zod'
+import { HookFailure } from './notified-problems.ts'
 
 /** A proxy sends its `TrafficReport` to this path with PUT. The response is an empty object. */
 export const trafficReportPath = (proxyId: string) => `/v1/internal/isthmus/traffic/${encodeURIComponent(proxyId)}`
@@ -24,6 +25,7 @@ export const reportLimits = {
   served: 32,
   guestRefusals: 64,
   limits: 64,
+  outcomes: 320,
   buckets: 48,
   nameLength: 256,
   bytes: 512 * 1024,
@@ -135,6 +137,28 @@ export function busiestCallers<Row extends Omit<CallerCounts, 'buckets'>>(rows: 
   })
 }
 
+export const outcomeLimits = {
+  /** This many failed calls in a row are a problem beyond the window. An app with 1% errors has them once in a million calls. */
+  streak: 3,
+  /** After this time without a call, the state of a problem is unknown. */
+  unknownMs: 3_600_000,
+  forgetMs: 7 * 86_400_000,
+} as const
+
+/** The latest calls to the app, to one upstream, or from one caller that was denied. Unlike the counts, they may precede the window. */
+export const CallOutcome = z.object({
+  side: z.enum(['app', 'upstream', 'caller']),
+  ...otherEnd,
+  /** The times since the last successful call and the last failed one. */
+  succeededMs: count.optional(),
+  failedMs: count.optional(),
+  /** True if the failures have ended, although the window may still have them. */
+  isRecovered: z.boolean().optional(),
+  /** Set while the last `streak` calls have all failed: the counts of the last of them, or the reason of a denial. */
+  failure: z.object({ counts: UpstreamCounts.optional(), reason: name.optional() }).optional(),
+})
+export type CallOutcome = z.infer<typeof CallOutcome>
+
 export const GuestsReport = z.object({
   /**
    * The state of the certificate file that `Guests.Certificate` names. Even with a `problem`, an earlier version of the file may still be
@@ -210,6 +234,7 @@ export const TrafficReport = z.object({
   limits: z.array(ReachedLimit).max(reportLimits.limits).optional(),
   /** The memory of the proxy's host or container. */
   memoryBytes: z.number().min(0).optional(),
+  outcomes: z.array(CallOutcome).max(reportLimits.outcomes).optional(),
   denied: count,
   deniedCallers: z.array(z.object({ ...otherEnd, reason: name, count })).max(reportLimits.callers),
 })
@@ -251,6 +276,9 @@ export const HeardProxies = z.object({
   failingAuthMethods: z.array(z.string()).optional(),
   /** The reason why this server's store refuses writes. */
   writeFailure: z.string().optional(),
+  /** The data directory of this server, if it uses etcd and has no free space. */
+  fullDisk: z.string().optional(),
+  hookFailures: z.array(HookFailure).optional(),
   /** This server's wall clock; set only in the partition `default`. */
   clock: z.object({ node: z.string(), nowMs: z.number() }).optional(),
   /** The wall clocks of the client agents and agentless proxies that report to this server, by node. */

@@ -3,9 +3,11 @@ import { execFileSync } from 'node:child_process'
 import { chmodSync, mkdirSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { parseHosts, withBlock, writeHosts } from '../../src/cli/commands/up/names/hosts-block.ts'
-import { readListedNames } from '../../src/cli/commands/up/names/keeper.ts'
-import { decodeHostNames } from '../../src/wire/host-names.ts'
+import { withBlock, writeHosts } from '../../src/cli/commands/up/names/hosts-block.ts'
+import { readNamesList } from '../../src/cli/commands/up/names/keeper.ts'
+import { decodeCapturePort, decodeHostNames, hostNameLimits } from '../../src/wire/host-names.ts'
+import { parseHosts } from '../../src/wire/hosts-file.ts'
+import { needsProgram } from '../support/needs.ts'
 import * as fc from '../support/fast-check.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
@@ -28,6 +30,38 @@ t.test('the block changes no other line', async t => {
   )
   const overriding = withBlock(own, { owner, names: new Map([['wiki.acme.example', '240.0.0.2']]) })
   t.notMatch(overriding, '240.0.0.2', 'a name of another line is not given a second address')
+})
+
+t.test("another tool's white space changes nothing", async t => {
+  for (const [tool, gap] of Object.entries({ 'cloud-init': '', Puppet: '\t' })) {
+    const rewritten = own + withBlock('', { owner, names }).replaceAll(/^(\S+) (\S+) # isthmus$/gm, `$1\t$2${gap}# isthmus`)
+    t.match(parseHosts(rewritten), { owner, names }, `the names are read after ${tool}`)
+    t.equal(withBlock(rewritten, { owner, names }), rewritten, 'its form is left alone')
+    t.notMatch(withBlock(rewritten, { owner, names: new Map([['db.acme.example', '240.0.0.2']]) }), '240.0.0.1', 'an address is replaced')
+    t.equal(withBlock(rewritten, undefined), own, 'and the lines are removed')
+  }
+})
+
+t.test("an operator's line with the same comment stays", async t => {
+  const commented = `${own}10.0.0.9 gateway.example # isthmus\n`
+  t.equal(withBlock(withBlock(commented, { owner, names }), undefined), commented)
+})
+
+t.test('a write keeps the extended attributes', { skip: needsProgram('python3') }, async t => {
+  const path = join(temporaryDirectory('hosts'), 'hosts')
+  writeFileSync(path, 'old\n')
+  const python = (code: string) => String(execFileSync('python3', ['-c', `import os, sys; ${code}`, path]))
+  python("os.setxattr(sys.argv[1], 'user.label', b'net_conf')")
+  writeHosts('old\n', 'new\n', path)
+  t.equal(readFileSync(path, 'utf8'), 'new\n', 'the file is replaced')
+  t.match(python("print(os.getxattr(sys.argv[1], 'user.label'))"), 'net_conf', 'with its label')
+})
+
+t.test('the root process accepts a limited number of names, and no privileged port', async t => {
+  const many = Array.from({ length: hostNameLimits.names + 10 }, (_, i) => `240.0.0.1 name${i}.example\n`)
+  t.equal(decodeHostNames(many.join('')).size, hostNameLimits.names, 'the rest is omitted')
+  t.equal(decodeCapturePort('port 40001\n240.0.0.1 a\n'), 40_001, 'a port is read')
+  for (const port of ['22', '0022', '70000', '1024; flush']) t.equal(decodeCapturePort(`port ${port}\n`), undefined, `not ${port}`)
 })
 
 t.test('a write keeps the mode, and yields to another writer', async t => {
@@ -77,7 +111,7 @@ t.test('the list is read only from a regular file of limited size', async t => {
   }
   for (const [name, create] of Object.entries(cases)) {
     create()
-    t.throws(() => readListedNames(directory), /ELOOP|not a list of names/, name)
+    t.throws(() => readNamesList(directory), /ELOOP|not a list of names/, name)
     rmSync(path)
   }
 })

@@ -2,6 +2,7 @@
 import { appendFileSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
+import { captureAddress } from '../../src/mesh/plan/transparent.ts'
 import { needsProgram } from '../support/needs.ts'
 import { until } from '../support/processes.ts'
 import { needsMachines, startMachine, stopMachines } from '../support/scenes/up-machines.ts'
@@ -57,7 +58,7 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
   await t.test('lookups give addresses that can be called', async t => {
     await vendor.must('import db@acme --for host --host db.acme.example')
     t.equal(await curl('http://db.acme.example:5432'), 'acme 200', 'an imported host works once the command has returned')
-    t.match(vendor.shell('getent ahostsv6 db.acme.example || getent hosts db.acme.example'), '::ffff:240.', 'IPv6 lookups end here too')
+    t.match(vendor.shell('getent ahostsv6 db.acme.example || getent hosts db.acme.example'), '::ffff:24', 'IPv6 lookups end here too')
     const address = (await dig(vendor, 'web.virtual.acme.consul')).trim()
     t.equal(await curl(`http://${address}`), 'acme 200', "dig's answer can be called")
     t.match(
@@ -136,6 +137,40 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
     writeFileSync(vendor.hostsFile, hostsBefore)
   })
 
+  await t.test('the agent has the result of the check, for imported names too', async t => {
+    await vendor.must('import db@acme --for host --host db.acme.example')
+    const problems = async () => (await vendor.must('watch --type problems')).includes('Calls to db.acme.example bypass the mesh')
+    appendFileSync(vendor.hostsFile, '192.0.2.7 db.acme.example\n')
+    await t.resolves(until('the API lists it', problems, 90_000, 1000), 'the API lists a name that leaves the mesh')
+    t.equal((await vendor.must('status')).match(/bypass the mesh/g)?.length, 1, 'status lists it once')
+    writeFileSync(vendor.hostsFile, hostsBefore)
+    await t.resolves(
+      until('the API drops it', async () => !(await problems()), 60_000, 1000),
+      'until the name works again',
+    )
+  })
+
+  await t.test('a program that takes the port of the sidecars gets no call', async t => {
+    const sidecars = vendor.pidOf('sidecars')
+    supervisor.child.kill('SIGSTOP')
+    process.kill(sidecars, 'SIGKILL')
+    const takePort = async (host: string, ...asUser: string[]) => {
+      const script = `const listen = () => server.listen(15001, '${host}')
+        const server = http.createServer((_, r) => r.end('other')).on('listening', () => console.log('up')).on('error', () => setTimeout(listen, 50))
+        listen()`
+      const other = vendor.launch(process.execPath, '-e', [...asUser, script].join('\n'))
+      await until('another program has the port', async () => other.log().includes('up'))
+      return other
+    }
+    const ofOtherUser = await takePort(captureAddress('host'), 'process.setuid(65534)')
+    t.equal(await curl(name, '-m', '1'), ' 000', "not another user's, at the sidecars' own address")
+    await ofOtherUser.stop()
+    await takePort('0.0.0.0')
+    t.equal(await curl(name), ' 000', "nor root's, on all addresses")
+    supervisor.child.kill('SIGCONT')
+    await t.resolves(answers(name, 'acme'), 'the next sidecars use another port')
+  })
+
   await t.test('unimport closes the connections to a name', async t => {
     await vendor.must('import db@acme --for host --host db.acme.example')
     const script =
@@ -144,7 +179,7 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
     await until('the connection is open', async () => client.log().includes('open'))
     await vendor.must('unimport db@acme --for host')
     await t.resolves(until('it is reset', async () => client.log().includes('ECONNRESET')))
-    t.match(hosts(), /^240\S+ db.acme.example/m, 'the host name stays in the mesh')
+    t.match(hosts(), /^24\S+ db.acme.example/m, 'the host name stays in the mesh')
   })
 
   await t.test('while the host is down, its names lead nowhere', async t => {

@@ -6,6 +6,9 @@ import t, { type Test } from 'tap'
 import { openEmbeddedStore } from '../../src/agent/store/embedded.ts'
 import { reserveLimits } from '../../src/agent/store/reserve.ts'
 import { silentLogger } from '../../src/lib/log.ts'
+import { isthmus } from '../cli/harness.ts'
+import { skipWithoutEtcd, startEtcd } from '../support/etcd.ts'
+import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { until } from '../support/processes.ts'
 import { hostNamed, startApp, statusAt, stopHosts } from '../support/scenes/up-hosts.ts'
@@ -76,4 +79,21 @@ await t.test('a host on a full disk', { skip }, async t => {
   await passing()
   t.match((await vendor.run('status')).stdout, 'its disk is full', 'status says so')
   t.match(await vendor.run('down'), { code: 0 }, 'down finds it without its pid files and its socket')
+})
+
+await t.test('the full disk of a server on etcd is a problem', { skip: skip || skipWithoutEtcd }, async t => {
+  const dir = temporaryDirectory('disk')
+  const fill = smallDisk(t, dir)
+  const etcd = await startEtcd()
+  t.teardown(() => etcd.close())
+  const config = { encrypt: Buffer.alloc(32, 1).toString('base64'), store: { etcd: { endpoints: etcd.endpoints } } }
+  const agent = await agentWithHttp({ dir, config })
+  t.teardown(() => agent.close())
+  const check = () => isthmus(['check'], { env: { ISTHMUS_HTTP_ADDR: agent.url } })
+  t.notMatch((await check()).stdout, 'is full', 'not while there is space')
+  fill()
+  await t.resolves(
+    until('check fails', async () => /The disk of server alpha is full/.test((await check()).stdout)),
+    'check names the server',
+  )
 })

@@ -107,6 +107,18 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     await first.up()
   })
 
+  await t.test("the webhook of the second host alone does not pass for the cluster's", async t => {
+    const receiver = second.launch(
+      process.execPath,
+      '-e',
+      "http.createServer((_, r) => r.end()).listen(9000, '127.0.0.1', () => console.log('up'))",
+    )
+    await until('the receiver listens', async () => receiver.log().includes('up'))
+    const tested = await second.run('up --foreground --notify http://127.0.0.1:9000/ --notify-test')
+    t.match(tested, { code: 1, stderr: /no running server has the webhook of second/ }, 'the test fails')
+    await second.must('up --foreground --no-notify')
+  })
+
   await t.test('a host that was stopped while the first one ran takes over', async t => {
     await callsPassThrough(first, 'first')
     await until('the second host has a server', async () => (await second.run('status')).code === 0, 90_000)
@@ -115,11 +127,10 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     await first.must('down')
     await second.up()
     await t.resolves(callsPassThrough(second, 'second'), 'calls pass in both directions')
-    t.match(
-      (await acme.run('check')).stdout,
-      /not connected\. At 10\.0\.0\.1:8443, .*10\.0\.0\.2:8443 accepted/,
-      'check blames the first host',
-    )
+    // The result of an earlier probe of the addresses is cached for a while.
+    const blamesFirst = async () =>
+      /not connected\. At 10\.0\.0\.1:8443, .*10\.0\.0\.2:8443 accepted/.test((await acme.run('check')).stdout)
+    await t.resolves(until('check has probed both hosts', blamesFirst, 60_000), 'check blames the first host')
     second.shell(`rm ${second.directory}/sidecars/*.leaf.json`)
     t.match(await second.run('up --foreground'), { code: 1, stderr: /calls of api, host.* fail/ }, 'up fails without certificates')
     await first.up()

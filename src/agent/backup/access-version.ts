@@ -15,6 +15,7 @@ const routinePrefixes = [
   'local/',
   'lock-delay/',
   'notified/',
+  'notify-pending/',
   'observed/',
   'open-restriction/',
   'pod/',

@@ -28,6 +28,7 @@ const ofPresent = [
   keys.importedFreshness(),
   keys.openRestriction(''),
   keys.notified(''),
+  keys.notifyPending(''),
 ]
 
 /** True for records that a restore neither takes from an archive nor removes. */

@@ -87,6 +87,8 @@ export const keys = {
   openRestriction: (node: string, isMasked = false) => `open-restriction/${part(nameKey(node))}${isMasked ? '/masked' : ''}`,
   /** -> Posted: a problem whose beginning was posted (agent/notify). No table reads it, and a restore leaves it alone. */
   notified: (id: string) => `notified/${id}`,
+  /** -> Pending: a problem that is to be posted if it lasts. It is handled like `notified`. */
+  notifyPending: (id: string) => `notify-pending/${id}`,
   /** -> SharePeriod. */
   sharePeriod: (peer: string, service: string, caller: string) =>
     `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,

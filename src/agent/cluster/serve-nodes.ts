@@ -10,6 +10,7 @@ import { PendingChange } from '../../mesh/catalog/managed-service.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
 import { LeaveRequest, nodeApi, NodeSet } from '../../wire/node-link.ts'
 import { NameChange } from '../../wire/name-subscriptions.ts'
+import { OpenProblems } from '../../wire/notified-problems.ts'
 import { ConcernedProxies, Confirmation, OfPartition, OpenTaps, serverApi, ServerState } from '../../wire/server-link.ts'
 import type { Resolver } from '../acl/resolver.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
@@ -119,6 +120,7 @@ export function openNodeAccess(config: AgentConfig, options: NodeServiceOptions,
       [serverApi.confirmation]: body => ({ isKnown: askedOf(body).traffic.confirmations.answer(parsed(Confirmation, body).ask) }),
       [serverApi.names]: body => ({ isAccepted: askedOf(body).snapshots.changeNames(parsed(NameChange, body)) }),
       [serverApi.denials]: body => recordedDenials(askedOf(body).acl.denials),
+      [serverApi.problems]: body => options.traffic.toNotify(parsed(OpenProblems, body).open),
       [serverApi.traffic]: body => askedOf(body).traffic.heard(),
     },
     serverAddresses: () => (servers.isAlone ? undefined : nodePortsOf(servers)),

@@ -147,6 +147,15 @@ export class ServerRelay implements OtherServers {
     return found
   }
 
+  /** Calls a `serverApi` path on the leader, which must be another server. */
+  async callLeader<T>(path: string, schema: Readable<T>, body: object, timeoutMs: number): Promise<T> {
+    const { leader, own } = this.#options.servers
+    if (!leader || leader.id === own.id) throw noLeader()
+    const link = await this.#connected(leader, askMs)
+    if (!link) throw new MeshError('unavailable', unreachedText(leader))
+    return schema.parse(JSON.parse((await link.connection.call(path, Buffer.from(JSON.stringify(body)), { timeoutMs })).toString()))
+  }
+
   close(): void {
     this.#closed = true
     this.#subscription.close()

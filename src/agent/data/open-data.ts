@@ -103,6 +103,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     version,
     dataFormat: latestFormat(migrations),
     meta: config.nodeMeta,
+    hooks: [...(config.notifyUrlFile ? ['notify'] : []), ...(config.heartbeatUrlFile ? ['heartbeat'] : [])],
     startedAt: clock.nowMs(),
     createIndex: 0,
     modifyIndex: 0,

@@ -8,6 +8,7 @@ import type { PeeringHealth } from '../../mesh/peering/peering-health.ts'
 import { type PeerClock, type Peering, hasEnded } from '../../mesh/peering/peering.ts'
 import type { Problem, ServiceTraffic } from '../../mesh/records/traffic-summary.ts'
 import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
+import type { NamesFault } from '../../wire/host-names.ts'
 import type { ProxyStream } from '../../wire/server-link.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
 import type { CaCondition } from '../ca/condition.ts'
@@ -16,6 +17,7 @@ import { exportsSidecars } from '../traffic/registered-proxies.ts'
 import { type TrafficRows, type TrafficScene, trafficRows } from '../traffic/traffic-rows.ts'
 import { backupProblems, missingBackup } from './backup-problems.ts'
 import { caProblems, sharedAnchorProblems } from './ca-problems.ts'
+import { CallEvidence } from './call-evidence.ts'
 import { capabilityProblems } from './capability-problems.ts'
 import { dialsOurGateway, withoutConsequences } from './causes.ts'
 import { type EarlyTokens, clockProblems, earlyTokenProblems, peerClockProblems } from './clock-problems.ts'
@@ -26,7 +28,8 @@ import { downImports, importProblems } from './import-problems.ts'
 import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
 import { limitProblems } from './limit-problems.ts'
 import { memberProblems } from './member-problems.ts'
-import { type HookFailure, hookProblem } from './notified-problems.ts'
+import { namesProblem } from './names-problems.ts'
+import { hookProblems } from './notified-problems.ts'
 import { orphanedAccess } from './orphaned-access.ts'
 import { unknownPeers } from './unknown-peers.ts'
 import { peerProblems } from './peer-problems.ts'
@@ -50,7 +53,9 @@ export interface Facts {
   earlyTokens: EarlyTokens
   appliedFiles: AppliedEntry[]
   openRestrictions: OpenRestriction[]
-  hookFailures: readonly HookFailure[]
+  brokenNames: readonly { node: string; faults: NamesFault[] }[]
+  /** True if a running server has a webhook. */
+  hasPoster: boolean
   /** True if `isthmus up` runs this server, whose operator gets advice in the terms of that command. */
   isUp: boolean
   /** True if the data is lost when the server stops. */
@@ -61,7 +66,7 @@ export interface Facts {
 }
 
 /** `problems` is the live list of `top`. `causes` is the list of `status`, `check`, the UI and the alerts. `all` has both. */
-export type View = TrafficRows & { problems: Problem[]; causes: () => Problem[]; all: () => Problem[] }
+export type View = TrafficRows & { problems: Problem[]; causes: () => Problem[]; all: () => Problem[]; evidence: CallEvidence }
 
 export function viewOf(facts: Facts, by: Authorizer): View {
   const { scene, servers, left, peerClocks, backup, ca, namesServer, ofPlatform } = facts
@@ -70,6 +75,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
   const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
   const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
+  const evidence = new CallEvidence(rows, scene)
   const problems = problemsOf(rows, clusterFacts(facts, by), [
     ...peerProblems(rows.peers, facts),
     ...(seesPartners ? downImports(scene, by) : []),
@@ -94,23 +100,27 @@ export function viewOf(facts: Facts, by: Authorizer): View {
     ...ofPlatform.filter(({ service }) =>
       service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
     ),
-  ])
+  ]).filter(each => !evidence.isRecovered(each))
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(
     ({ traffic: a }, { traffic: b }) =>
       Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
   )
   const standing = () => [
+    ...evidence.lasting(problems, by),
     ...(seesPartners
       ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles, scene, by)]
       : []),
     ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
-    ...(isOperator ? [...missingBackup(facts), ...facts.hookFailures.map(hookProblem)] : []),
+    ...(isOperator ? [...missingBackup(facts), ...hookProblems(scene, facts.hasPoster)] : []),
     ...earlyTokenProblems(facts.earlyTokens, by),
+    ...facts.brokenNames.flatMap(({ node, faults }) =>
+      seesPartners && by.allows('node', 'read', node) ? faults.map(each => namesProblem(node, each)) : [],
+    ),
   ]
   let [found, causes]: (Problem[] | undefined)[] = []
   const all = () => (found ??= inOrder([...problems, ...standing()]))
-  return { ...rows, problems, all, causes: () => (causes ??= withoutConsequences(all(), scene)) }
+  return { ...rows, problems, all, evidence, causes: () => (causes ??= withoutConsequences(all(), scene)) }
 }
 
 function loadOf({ requests, connections, upstreams }: ServiceTraffic): number {

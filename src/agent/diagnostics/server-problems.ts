@@ -22,6 +22,7 @@ export interface ServerFacts {
   /** The nodes of live servers that did not respond to the request for their traffic reports. */
   silent: readonly string[]
   writeFailures: readonly { node: string; message: string }[]
+  fullDisks: readonly { node: string; directory: string }[]
 }
 
 export const replacedProblem: Found = {
@@ -45,7 +46,7 @@ export function* serverProblemsForTeams({ silent, writeFailures }: ServerFacts):
     yield { kind: 'server-silent', text: 'A server does not report the traffic of its proxies, so the rates may be too low.', advice }
 }
 
-export function* serverProblems({ ownNode, health, silent, writeFailures }: ServerFacts, by: Authorizer): Generator<Found> {
+export function* serverProblems({ ownNode, health, silent, writeFailures, fullDisks }: ServerFacts, by: Authorizer): Generator<Found> {
   const isOperator = by.allows('operator', 'read')
   const sees = (node: string) => isOperator || by.allows('node', 'read', node)
   const storeFailing = (text: string, message: string): Found => ({
@@ -55,6 +56,13 @@ export function* serverProblems({ ownNode, health, silent, writeFailures }: Serv
     advice: isOperator ? 'Calls continue, but changes fail.' : 'The log of the server says why.',
   })
   for (const { node, message } of writeFailures) if (sees(node)) yield storeFailing(`Writes fail at server ${node}`, message)
+  for (const { node, directory } of fullDisks.filter(each => sees(each.node)))
+    yield {
+      kind: 'store-failing',
+      severity: 'critical',
+      text: `The disk of server ${node} is full, so it cannot store a new cluster key, and its backups would lack that key.`,
+      advice: isOperator ? `Free some space for ${directory}.` : 'Tell the operator of the cluster.',
+    }
   for (const node of silent.filter(sees)) {
     const text = `Server ${node} does not report the traffic of its proxies, so the rates may be too low.`
     yield { kind: 'server-silent', text, advice: advised`Check its state and version: ${isthmus`members`}` }

@@ -4,7 +4,8 @@
  */
 import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../lib/clock.ts'
-import { messageOf } from '../../lib/errors.ts'
+import { MeshError, messageOf } from '../../lib/errors.ts'
+import { hasNoSpace } from '../../lib/host/full-disk.ts'
 import { encode } from '../../lib/shape.ts'
 import { type Authorizer, managementAuthorizer } from '../../mesh/acl/authorizer.ts'
 import type { ServiceName, WhyReport } from '../../mesh/explain/why-report.ts'
@@ -12,6 +13,7 @@ import { defaultPartition, otherPartition } from '../../mesh/names/partition-nam
 import type { PeerClock, Peering } from '../../mesh/peering/peering.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { TrafficSummary, type Problem } from '../../mesh/records/traffic-summary.ts'
+import type { HookFailure, ProblemReading, Subject } from '../../wire/notified-problems.ts'
 import { serverApi, type ConcernedProxies, type ProxyStreams } from '../../wire/server-link.ts'
 import { HeardProxies, trafficWindowMs } from '../../wire/traffic-report.ts'
 import type { BackupStatus } from '../backup/backup-status.ts'
@@ -27,7 +29,7 @@ import { ProxyQueries } from '../traffic/proxy-queries.ts'
 import type { EarlyTokens } from './clock-problems.ts'
 import { type Facts, type View, viewOf } from './findings.ts'
 import { type LeftNode } from './left-sidecars.ts'
-import { type HookFailure, ofLeader, type ProblemReading } from './notified-problems.ts'
+import { ofLeader } from './notified-problems.ts'
 import { NodeClocks } from '../traffic/node-clocks.ts'
 import { expiresSoon, type Found } from './problems.ts'
 import { ProxyReports } from '../traffic/proxy-reports.ts'
@@ -59,12 +61,14 @@ export interface TrafficOptions {
   health: () => Promise<ServersHealth>
   left: () => Promise<LeftNode[]>
   ca: { readonly condition: CaCondition; namesServer?(name: string): boolean }
-  observations?: { platform: { problems(): Promise<Found[]> } | undefined }
+  observations?: { platform: { problems(): Promise<Found[]> } | undefined; brokenNames(): Promise<Facts['brokenNames']> }
   logins?: { keyFailures: ReadonlySet<{ provider: string }> }
   /** The status of backups; set only in the partition `default`. */
   backup?: { status(): Promise<BackupStatus> }
   /** The failing webhooks of this server; set only in the partition `default`. */
   hookFailures?: () => HookFailure[]
+  /** The data directory of a server on etcd, where no write to the store reveals a full disk. */
+  dataDir?: string | undefined
   datacenter: string
   clock: Clock
 }
@@ -128,12 +132,14 @@ export class Traffic {
 
   /** Returns this server's contribution to a summary, and asks its proxies to keep reporting. */
   heard(reports = this.reports.read()): HeardProxies {
-    const { servers, clock, writes } = this.#options
+    const { servers, clock, writes, dataDir, hookFailures } = this.#options
     return {
       ...reports,
       refused: this.refusals.list(),
       ...(this.refusals.isReplaced && { isReplaced: true }),
       writeFailure: servers.storeProblem ?? writes.message,
+      fullDisk: dataDir !== undefined && hasNoSpace(dataDir) ? dataDir : undefined,
+      hookFailures: hookFailures?.(),
       failingAuthMethods: Array.from(this.#options.logins?.keyFailures ?? [], each => each.provider),
       nodeClocks: this.clocks.list(),
       ...(this.#partition === undefined && { clock: { node: servers.own.node, nowMs: clock.nowMs() } }),
@@ -159,9 +165,11 @@ export class Traffic {
     return cachedView(await (this.#round ??= this.#gather()), by).causes()
   }
 
-  async toNotify(): Promise<ProblemReading> {
-    const view = cachedView(await (this.#round ??= this.#gather()), managementAuthorizer)
-    return ofLeader(view.causes(), view.all())
+  async toNotify(open: readonly Subject[]): Promise<ProblemReading> {
+    if (!this.#options.servers.isLeading) throw new MeshError('unavailable', 'this server is not the leader')
+    const round = await (this.#round ??= this.#gather())
+    const { causes, all, evidence } = cachedView(round, managementAuthorizer)
+    return ofLeader({ causes: causes(), all: all(), evidence, isComplete: round.scene.heard.every(each => each.complete) }, open)
   }
 
   /** Like `causes`, but asks no proxy, peer or other server, and so omits the problems that only their answers show. */
@@ -223,19 +231,31 @@ export class Traffic {
     const routing = proxiesOfRoutes({ tables, datacenter }, chainNames(tables).value)
     const all = peerings.list().value
     // Store errors are ignored here, because a failing store is reported as a separate problem.
-    const [answers, left, health, backup, ofPlatform = [], peerHealth, earlyTokens, appliedFiles, routed, openRestrictions] =
-      await Promise.all([
-        others?.ask(serverApi.traffic, HeardProxies),
-        this.left().catch(() => []),
-        this.#partition === undefined && mayAsk ? this.#serversHealth() : undefined,
-        this.#options.backup?.status().catch(() => undefined),
-        this.#options.observations?.platform?.problems().catch(() => undefined),
-        peerings.health(all, mayAsk),
-        this.#options.earlyTokens().catch(() => ({ acl: [], join: [] })),
-        this.#options.appliedFiles.list().catch(() => []),
-        routing && proxyStreams({ tables, servers, others, traffic: this }, routing),
-        this.#options.openRestrictions.list().catch(() => []),
-      ])
+    const [
+      answers,
+      left,
+      health,
+      backup,
+      ofPlatform = [],
+      peerHealth,
+      earlyTokens,
+      appliedFiles,
+      routed,
+      openRestrictions,
+      brokenNames = [],
+    ] = await Promise.all([
+      others?.ask(serverApi.traffic, HeardProxies),
+      this.left().catch(() => []),
+      this.#partition === undefined && mayAsk ? this.#serversHealth() : undefined,
+      this.#options.backup?.status().catch(() => undefined),
+      this.#options.observations?.platform?.problems().catch(() => undefined),
+      peerings.health(all, mayAsk),
+      this.#options.earlyTokens().catch(() => ({ acl: [], join: [] })),
+      this.#options.appliedFiles.list().catch(() => []),
+      routing && proxyStreams({ tables, servers, others, traffic: this }, routing),
+      this.#options.openRestrictions.list().catch(() => []),
+      this.#options.observations?.brokenNames().catch(() => undefined),
+    ])
     const told = answers ?? new Map<string, HeardProxies>()
     told.set(servers.own.id, this.heard(mayAsk ? this.reports.read() : this.reports.streams()))
     const living = servers.list().value
@@ -243,6 +263,10 @@ export class Traffic {
     const writeFailures = living.flatMap(({ id, node }) => {
       const message = told.get(id)?.writeFailure
       return message === undefined ? [] : [{ node, message }]
+    })
+    const fullDisks = living.flatMap(({ id, node }) => {
+      const directory = told.get(id)?.fullDisk
+      return directory === undefined ? [] : [{ node, directory }]
     })
     return {
       scene: {
@@ -254,7 +278,7 @@ export class Traffic {
         silentServers: silent,
         nowMs: clock.nowMs(),
       },
-      servers: { ownNode: servers.own.node, health, silent: mayAsk ? silent : [], writeFailures },
+      servers: { ownNode: servers.own.node, health, silent: mayAsk ? silent : [], writeFailures, fullDisks },
       left,
       peerClocks: peerings.clocks(),
       peerHealth,
@@ -263,7 +287,9 @@ export class Traffic {
       earlyTokens,
       appliedFiles: appliedFiles.filter(each => !each.isRemoved),
       openRestrictions,
-      hookFailures: this.#options.hookFailures?.() ?? [],
+      brokenNames,
+      // A server of an earlier release does not say whether it has one.
+      hasPoster: living.some(each => each.hooks?.includes('notify') ?? true),
       isUp,
       isTemporary,
       streams: routed?.streams ?? [],

@@ -138,7 +138,7 @@ export class NodeStreams {
       const name = String(headers[path])
       const call = Object.hasOwn(serverCalls, name) ? serverCalls[name] : undefined
       if (!call) throw new MeshError('unsupported', `this server does not know the call ${name} of another server; update it`)
-      return asJson(call(await readLimited(stream, nodePortLimits.callBytes)))
+      return asJson(await call(await readLimited(stream, nodePortLimits.callBytes)))
     })
   }
 

@@ -1,6 +1,6 @@
 /**
- * Formats the JSON of a notification. Slack and Mattermost show `text`. The other fields are for programs, and none may be spelled like a
- * field of those two, whose parsers ignore case.
+ * Writes a notification: lines for people, and fields for programs. No field may be spelled like one of Slack or Mattermost, whose parsers
+ * ignore case.
  */
 import { randomUUID } from 'node:crypto'
 import { groupBy } from '../../lib/collections/group-by.ts'
@@ -15,33 +15,39 @@ export interface Sender {
   nodeName: string
 }
 
-/** With these limits, `text` stays below the 16,383 characters of a Mattermost post. */
+export interface Notification {
+  /** The first line, which quotes no problem. */
+  head: string
+  lines: string[]
+  fields: object
+  /** The fields that list the problems. */
+  lists: object
+}
+
+/** With these limits, a line of ASCII fits into the shortest message of a chat. */
 const maxGroups = 6
 const maxQuoteLength = 400
 
 /** Without `changes`, it is a test message. */
-export function notification({ datacenter: cluster, nodeName: node }: Sender, nowMs: number, changes?: Changes): object {
-  const { began = [], ended = [] } = changes ?? {}
+export function notification({ datacenter: cluster, nodeName: node }: Sender, nowMs: number, changes?: Changes): Notification {
+  const { began = [], ended = [], unknown = [] } = changes ?? {}
   const from = `isthmus ${quoted(cluster === node ? cluster : `${cluster} (${node})`)}`
-  const lines = changes
-    ? [`${from}: ${began.length} new, ${ended.length} ended, ${changes.open} open`, ...linesOf(began, true), ...linesOf(ended, false)]
-    : [`${from}: this is a test. Problems will be posted here.`]
+  const counts = `${began.length} new, ${ended.length} ended, ${unknown.length > 0 ? `${unknown.length} unknown, ` : ''}${changes?.open} open`
   const items = (entries: Posted[]) => entries.map(({ id, problem }) => Object.assign({ ID: id }, encode(Problem, problem)))
   return {
-    text: lines.join('\n'),
-    unfurl_links: false,
-    ID: randomUUID(),
-    Event: changes ? 'problems' : 'test',
-    Cluster: cluster,
-    Node: node,
-    Time: new Date(nowMs).toISOString(),
-    Began: items(began),
-    Ended: items(ended),
+    head: `${from}: ${changes ? counts : 'this is a test. Problems will be posted here.'}`,
+    lines: [
+      ...linesOf(began),
+      ...linesOf(ended, 'Ended'),
+      ...linesOf(unknown, 'Unknown, because there has been no call or report for an hour'),
+    ],
+    fields: { ID: randomUUID(), Event: changes ? 'problems' : 'test', Cluster: cluster, Node: node, Time: new Date(nowMs).toISOString() },
+    lists: { Began: items(began), Ended: items(ended), Unknown: items(unknown) },
   }
 }
 
-/** Returns one line for the problems that differ only in their partner and in numbers. */
-function linesOf(entries: readonly Posted[], hasBegun: boolean): string[] {
+/** Returns one line for the problems that differ only in their partner and in numbers. Without `change`, they have begun. */
+function linesOf(entries: readonly Posted[], change?: string): string[] {
   const causeOf = ({ kind, severity, peer, text }: Problem) =>
     `${severity} ${kind} ${text.replaceAll(/[\w-]+/g, word => (word === peer ? '' : word.replaceAll(/\d+/g, '')))}`
   const groups = [
@@ -53,9 +59,9 @@ function linesOf(entries: readonly Posted[], hasBegun: boolean): string[] {
   const lines = groups.slice(0, maxGroups).map(([, problems]) => {
     const { severity, text, advice, peer } = problems[0]!
     const others = [...new Set(problems.map(each => each.peer || each.service))].filter(each => each !== '' && each !== peer)
-    const label = !hasBegun ? 'Ended' : severity === 'critical' ? 'Critical' : 'Warning'
+    const label = change ?? (severity === 'critical' ? 'Critical' : 'Warning')
     const same = problems.length > 1 && others.length > 0 ? ` The same for ${quoted(listed(others, 30))}` : ''
-    return `${label}: ${quoted(text)}${same}${hasBegun && advice ? `\nNext: ${quoted(advice)}` : ''}`
+    return `${label}: ${quoted(text)}${same}${!change && advice ? `\nNext: ${quoted(advice)}` : ''}`
   })
   return groups.length > maxGroups ? [...lines, `And ${groups.length - maxGroups} more; see isthmus status.`] : lines
 }

@@ -1,34 +1,35 @@
 /**
  * Posts the beginnings and ends of problems to a webhook, and sends the heartbeat. A message is retried until it is accepted, and later
- * changes wait behind it. Posted problems are stored, so that neither a restart nor a new leader repeats them.
+ * changes wait behind it. Pending and posted problems are stored, so that neither a restart nor another server loses or repeats them.
  */
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { inTime, pause } from '../../lib/time/abort.ts'
 import type { Problem } from '../../mesh/records/traffic-summary.ts'
+import type { Hook, HookFailure, ProblemReading, Subject } from '../../wire/notified-problems.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import { batches } from '../store/batches.ts'
 import { parseRecord } from '../store/large-records.ts'
 import type { Op, Store } from '../store/store.ts'
-import type { HookFailure, ProblemReading } from '../diagnostics/notified-problems.ts'
-import { callHook } from './call-hook.ts'
-import { notification, type Sender } from './message.ts'
-import { type Posted, ProblemChanges } from './problem-changes.ts'
+import { type CallFailure, callHook } from './call-hook.ts'
+import { type Notification, notification, type Sender } from './message.ts'
+import { type Changes, type Pending, pollMs, type Posted, ProblemChanges } from './problem-changes.ts'
 
 export interface NotifierOptions {
   /** The files that hold the URLs are read for each request. */
   config: Sender & { notifyUrlFile?: string | undefined; heartbeatUrlFile?: string | undefined }
-  /** False on a server that is not the leader. It then sends no heartbeat either, so that a cluster without a leader is noticed. */
-  isPosting: () => boolean
-  read: () => Promise<ProblemReading>
+  /** False if another server calls this hook. */
+  isResponsible: (hook: Hook) => boolean
+  read: (open: readonly Subject[]) => Promise<ProblemReading>
   store: Pick<Store, 'list' | 'txn'>
   clock: Clock
   logger: Logger
 }
 
-const pollMs = 5000
+/** The first poll comes early, so that an agent which keeps crashing gets to count it. */
+const firstPollMs = 1000
 const heartbeatMs = 60_000
 const longestRetryMs = 300_000
 const readMs = 20_000
@@ -36,11 +37,12 @@ const readMs = 20_000
 export class Notifier {
   readonly #options: NotifierOptions
   readonly #closed = new AbortController()
-  readonly #failures = new Map<HookFailure['hook'], string>()
+  readonly #failures = new Map<Hook, string>()
   readonly #running: Promise<void> | undefined
-  #changes: ProblemChanges | undefined
-  /** The message that the receiver has not accepted yet, and the writes that record it. */
-  #unsent: { message: object; ops: Op[] } | undefined
+  #changes = new ProblemChanges()
+  #isRestored = false
+  /** The message that the receiver has not accepted yet, and the writes that record it. A test message has none. */
+  #unsent: { message: Notification; ops: Op[] } | undefined
   #retry = { atMs: 0, delayMs: pollMs }
   #heartbeatAtMs = 0
 
@@ -53,17 +55,20 @@ export class Notifier {
     return Array.from(this.#failures, ([hook, cause]) => ({ hook, cause }))
   }
 
-  /** Sends a test message and a heartbeat, and returns the failures. A test message that fails is retried like any other. */
+  /** Sends a test message and a heartbeat, and returns why they or the problems are not delivered. A failed test message is retried. */
   async test(): Promise<HookFailure[]> {
     const { config, clock } = this.#options
     if (!this.#running)
       throw new MeshError('bad-request', 'This agent has no webhook. Set one with "isthmus up --notify", or notify_url_file.')
     if (config.notifyUrlFile) {
       const message = notification(config, clock.nowMs())
-      if (!(await this.#call('notify', config.notifyUrlFile, message))) this.#unsent ??= { message, ops: [] }
+      if (await this.#call('notify', config.notifyUrlFile, message)) this.#unsent ??= { message, ops: [] }
       else if (this.#unsent?.ops.length === 0) this.#unsent = undefined
       this.#retry = { atMs: 0, delayMs: pollMs }
     }
+    if (this.#failures.has('notify')) return this.failures
+    const { obstacle } = await this.#read([])
+    if (obstacle !== undefined) return [{ hook: 'notify', cause: obstacle }]
     await this.#beat()
     return this.failures
   }
@@ -75,76 +80,111 @@ export class Notifier {
 
   async #run(): Promise<void> {
     const { clock, logger } = this.#options
-    for (;;) {
-      await pause(clock, pollMs, this.#closed.signal)
+    for (let delayMs = firstPollMs; ; delayMs = pollMs) {
+      await pause(clock, delayMs, this.#closed.signal)
       if (this.#closed.signal.aborted) return
-      await this.#poll().catch((error: unknown) => logger.warn({ error: messageOf(error) }, 'cannot read or store the posted problems'))
+      await this.#poll().catch((error: unknown) => logger.error({ error: messageOf(error) }, 'cannot post the problems'))
       if (this.#closed.signal.aborted) return
     }
   }
 
+  get #isPosting(): boolean {
+    return this.#options.config.notifyUrlFile !== undefined && this.#options.isResponsible('notify')
+  }
+
+  /** No heartbeat is sent unless problems would be posted, because the outside monitor is then the only one who can tell the operator. */
   async #poll(): Promise<void> {
-    const { config, isPosting, clock } = this.#options
-    if (!isPosting()) {
-      // Another leader continues from the stored records.
-      this.#changes = this.#unsent = undefined
-      return this.#failures.clear()
-    }
-    if (config.notifyUrlFile) {
-      await this.#observe()
-      await this.#send(config.notifyUrlFile)
-    }
-    if (clock.monotonicMs() >= this.#heartbeatAtMs) await this.#beat()
+    const { config, isResponsible, clock } = this.#options
+    const isBeating = config.heartbeatUrlFile !== undefined && isResponsible('heartbeat')
+    if (!isBeating) this.#failures.delete('heartbeat')
+    const posted = this.#isPosting ? await this.#post(config.notifyUrlFile!) : this.#resign()
+    if (!isBeating || clock.monotonicMs() < this.#heartbeatAtMs || this.#failures.has('notify')) return
+    if ((posted ?? (await this.#read([]))).obstacle === undefined) await this.#beat()
   }
 
-  async #observe(): Promise<void> {
-    const { store, config, read, clock } = this.#options
-    const stored = async () => (await store.list(keys.notified(''))).entries.map(({ value }) => parseRecord(value) as Posted)
-    const changes = (this.#changes ??= new ProblemChanges(await this.#inTime(stored())))
-    const { problems, isHidden } = await this.#inTime(read()).catch(unreadable)
-    changes.observe(problems, isHidden)
-    const due = this.#unsent ? undefined : changes.take()
-    if (!due) return
-    const ops = [
-      ...due.began.map(each => putRecord(keys.notified(each.id), each)),
-      ...due.ended.map((each): Op => ({ op: 'delete', key: keys.notified(each.id) })),
-    ]
-    this.#unsent = { message: notification(config, clock.nowMs(), due), ops }
+  /** Another server continues from the stored records. */
+  #resign(): undefined {
+    this.#changes = new ProblemChanges()
+    this.#isRestored = false
+    this.#unsent = undefined
+    this.#failures.delete('notify')
+  }
+
+  async #post(file: string): Promise<ProblemReading> {
+    const { config, clock } = this.#options
+    const reading = await this.#restore().then(() => this.#read(this.#changes.open), unreadable)
+    const pending = this.#changes.observe(reading)
+    // A store that does not answer would delay the message about it.
+    if (reading.obstacle === undefined) await this.#store(Array.from(pending, pendingOp))
+    const due = this.#unsent?.ops.length ? undefined : this.#changes.take()
+    if (due) {
+      this.#unsent = { message: notification(config, clock.nowMs(), due), ops: postedOps(due) }
+      this.#retry = { atMs: 0, delayMs: pollMs }
+    }
+    await this.#send(file)
+    return reading
+  }
+
+  async #restore(): Promise<void> {
+    if (this.#isRestored) return
+    const list = async (prefix: string) => (await this.#options.store.list(prefix)).entries.map(({ value }) => parseRecord(value))
+    const [posted, pending] = await this.#inTime(Promise.all([list(keys.notified('')), list(keys.notifyPending(''))]))
+    this.#changes.restore(posted as Posted[], pending as Pending[])
+    this.#isRestored = true
+  }
+
+  async #read(open: readonly Subject[]): Promise<ProblemReading> {
+    try {
+      const reading = await this.#inTime(this.#options.read(open))
+      // The posting server knows the state of its own webhook better than the leader does.
+      return this.#isPosting ? { ...reading, obstacle: undefined } : reading
+    } catch (error) {
+      return unreadable(error)
+    }
   }
 
   async #send(file: string): Promise<void> {
-    const { store, clock } = this.#options
+    const { clock } = this.#options
     const unsent = this.#unsent
     if (!unsent || clock.monotonicMs() < this.#retry.atMs) return
-    if (!(await this.#call('notify', file, unsent.message))) {
-      const { delayMs } = this.#retry
-      this.#retry = { atMs: clock.monotonicMs() + delayMs, delayMs: Math.min(2 * delayMs, longestRetryMs) }
+    const failure = await this.#call('notify', file, unsent.message)
+    if (failure) {
+      const delayMs = Math.min(Math.max(this.#retry.delayMs, failure.retryAfterMs ?? 0), longestRetryMs)
+      this.#retry = { atMs: clock.monotonicMs() + delayMs, delayMs: 2 * delayMs }
       return
     }
     this.#unsent = undefined
     this.#retry = { atMs: 0, delayMs: pollMs }
-    for (const ops of batches(unsent.ops)) await this.#inTime(store.txn({ ops }))
+    await this.#store(unsent.ops)
   }
 
-  /** No heartbeat is sent while messages fail, because the outside monitor is then the only one who can tell the operator. */
+  /** A failed write must not keep a message back, because the message may be about a full disk. */
+  async #store(ops: readonly Op[]): Promise<void> {
+    const { store, logger } = this.#options
+    try {
+      for (const batch of batches(ops)) await this.#inTime(store.txn({ ops: batch }))
+    } catch (error) {
+      logger.warn({ error: messageOf(error) }, 'cannot store the posted problems, so a restart may repeat them')
+    }
+  }
+
   async #beat(): Promise<void> {
     const { config, clock } = this.#options
-    if (!config.heartbeatUrlFile || this.#failures.has('notify')) return
-    if (await this.#call('heartbeat', config.heartbeatUrlFile)) this.#heartbeatAtMs = clock.monotonicMs() + heartbeatMs
-    else this.#heartbeatAtMs = clock.monotonicMs() + heartbeatMs / 4
+    if (!config.heartbeatUrlFile) return
+    const failure = await this.#call('heartbeat', config.heartbeatUrlFile)
+    this.#heartbeatAtMs = clock.monotonicMs() + (failure ? heartbeatMs / 4 : heartbeatMs)
   }
 
-  /** Returns true if the receiver has accepted the request. */
-  async #call(hook: HookFailure['hook'], file: string, body?: object): Promise<boolean> {
+  async #call(hook: Hook, file: string, message?: Notification): Promise<CallFailure | undefined> {
     const { clock, logger } = this.#options
     const { signal } = this.#closed
-    const cause = signal.aborted ? 'the agent stops' : await callHook(file, body, clock, signal)
-    if (cause === undefined) this.#failures.delete(hook)
-    else if (!signal.aborted && cause !== this.#failures.get(hook)) {
-      logger.warn({ hook, error: cause }, 'a webhook fails; retrying')
-      this.#failures.set(hook, cause)
+    const failure = signal.aborted ? { cause: 'the agent stops' } : await callHook(file, message, clock, signal)
+    if (!failure) this.#failures.delete(hook)
+    else if (!signal.aborted && failure.cause !== this.#failures.get(hook)) {
+      logger.warn({ hook, error: failure.cause }, 'a webhook fails; retrying')
+      this.#failures.set(hook, failure.cause)
     }
-    return cause === undefined
+    return failure
   }
 
   #inTime<T>(work: Promise<T>): Promise<T> {
@@ -152,10 +192,27 @@ export class Notifier {
   }
 }
 
+function pendingOp([id, pending]: [string, Pending | undefined]): Op {
+  return pending ? putRecord(keys.notifyPending(id), pending) : { op: 'delete', key: keys.notifyPending(id) }
+}
+
+function postedOps({ began, ended, unknown }: Changes): Op[] {
+  return [
+    ...[...began, ...unknown].map(each => putRecord(keys.notified(each.id), each)),
+    ...began.map(each => pendingOp([each.id, undefined])),
+    ...ended.map((each): Op => ({ op: 'delete', key: keys.notified(each.id) })),
+  ]
+}
+
 /** While the problems cannot be read, none of them has ended. */
 function unreadable(error: unknown): ProblemReading {
-  const text = `The problems cannot be read: ${messageOf(error)}.`
   const names = { service: '', peer: '', source: '', destination: '' }
+  const text = `The problems cannot be read: ${messageOf(error)}.`
   const problem: Problem = { kind: 'store-failing', severity: 'critical', text, advice: 'Read the log of the agent.', ...names }
-  return { problems: [problem], isHidden: () => true }
+  return {
+    problems: [{ problem, causes: [] }],
+    states: [],
+    isComplete: false,
+    obstacle: `the problems cannot be read (${messageOf(error)})`,
+  }
 }

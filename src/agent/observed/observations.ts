@@ -4,8 +4,12 @@
  */
 import * as z from 'zod'
 import type { Clock } from '../../lib/clock.ts'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { KeyedMutex } from '../../lib/keyed-mutex.ts'
+import { dnsAddressMeta, hostService } from '../../mesh/catalog/single-host.ts'
+import type { NamesFault } from '../../wire/host-names.ts'
+import { NamesFaults } from '../../wire/observed.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
@@ -50,8 +54,16 @@ export type Observation = z.infer<typeof Observation>
 export type ObservationOf<K extends Observation['kind']> = Extract<Observation, { kind: K }>
 
 /** The stored record of one service, with the latest observation first. */
-const ObservedService = z.object({ service: z.string(), observations: z.array(Observation), lastCalls: z.array(LastCall).optional() })
+const ObservedService = z.object({
+  service: z.string(),
+  observations: z.array(Observation),
+  lastCalls: z.array(LastCall).optional(),
+  /** Set only for the service `host`: the nodes whose names of `up --dns` fail. */
+  brokenNames: z.array(z.object({ node: z.string(), faults: NamesFaults })).optional(),
+})
 export type ObservedService = z.infer<typeof ObservedService>
+
+export type BrokenNames = NonNullable<ObservedService['brokenNames']>[number]
 
 export const observedLimits = { services: 5000, call: 500, plaintext: 100, 'lost-drain': 10, nameLength: 256 } as const
 
@@ -98,6 +110,23 @@ export class Observations {
       const lastCalls = withLastCalls(stored.lastCalls ?? [], seen, this.nowMs())
       return lastCalls && { lastCalls }
     })
+  }
+
+  async brokenNames(): Promise<BrokenNames[]> {
+    const entry = await this.#store.get(keys.observed(hostService))
+    return ((entry && recordOf(entry)?.brokenNames) ?? []).filter(({ node }) => this.#hasNames(node))
+  }
+
+  noteNames(node: string, faults: NamesFault[]): Promise<void> {
+    return this.#update(hostService, ({ brokenNames = [] }) => {
+      if (isSameJson(brokenNames.find(each => each.node === node)?.faults ?? [], faults)) return undefined
+      const all = [...brokenNames.filter(each => each.node !== node), { node, faults }]
+      return { brokenNames: all.filter(each => each.faults.length > 0 && this.#hasNames(each.node)) }
+    })
+  }
+
+  #hasNames(node: string): boolean {
+    return this.#tables.node(node).value?.meta?.[dnsAddressMeta] !== undefined
   }
 
   /** `edit` returns the fields to replace, or undefined to write nothing. */

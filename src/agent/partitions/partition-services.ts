@@ -40,7 +40,7 @@ interface PartitionServicesOptions {
   logger: Logger
 }
 
-interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'writes' | 'health' | 'backup' | 'hookFailures'> {
+interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'writes' | 'health' | 'backup' | 'hookFailures' | 'dataDir'> {
   /** A function, because the roster is created after the traffic reports, which it needs. */
   roster: () => ServerParts['roster']
   nodes: () => ServerParts['nodes']

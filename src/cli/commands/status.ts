@@ -62,7 +62,8 @@ async function print({
 }: AgentCall<{ format: string; problems?: boolean; table?: boolean }>): Promise<void> {
   const format = checkFormat(flags.format)
   const all = await completeStatus(client)
-  all.Problems.push(...(await hostProblems(client, context)))
+  const local = await hostProblems(client, context)
+  all.Problems = [...all.Problems.filter(each => !local.supersedes(each.Cause)), ...local.problems]
   const status = name === undefined ? all : statusOfPartner(all, name)
   const problems = [...status.Problems, ...status.Partners.flatMap(each => each.Problems)]
   for (const each of problems) each.Advice = withFlags(adviceOf(each), { client, sameAgent })
@@ -152,7 +153,7 @@ function partnerLines(
   const called = LastCall
     ? `, last called ${when(LastCall)}`
     : Shares.length > 0 || State === 'guest'
-      ? ', no successful call recorded'
+      ? ', no successful call from it recorded'
       : ''
   const version = Version || State === 'connected' ? `, version ${Version ?? 'unknown'}` : ''
   return [

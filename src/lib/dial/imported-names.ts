@@ -9,9 +9,16 @@ import { readResolvConf } from './resolv-conf.ts'
 /** Ends each line that isthmus has added to /etc/hosts. */
 export const hostsLineTag = ' # isthmus'
 
+/** Parses a line that isthmus has added, with any white space. An operator's line may have the same comment, but no virtual address. */
+export function taggedHostsEntry(line: string): { address: string; name: string } | undefined {
+  const [, address, name] = /^\s*((?:::ffff:)?2(?:4\d|5[0-5])(?:\.\d+){3})\s+([^\s#]+)\s*#\s*isthmus\s*$/.exec(line) ?? []
+  return address && name ? { address, name } : undefined
+}
+
 export async function isInHostsBlock(name: string): Promise<boolean> {
+  const wanted = name.toLowerCase().replace(/\.$/, '')
   const text = await readFile('/etc/hosts', 'latin1').catch(() => '')
-  return text.includes(` ${name.toLowerCase().replace(/\.$/, '')}${hostsLineTag}`)
+  return text.includes(wanted) && text.split('\n').some(line => taggedHostsEntry(line)?.name === wanted)
 }
 
 /** Asks the upstream servers of a local resolver, because systemd-resolved and dnsmasq answer from /etc/hosts too. */

@@ -30,8 +30,8 @@ export interface ReplaceOptions {
    * Syncing blocks the process, so a proxy turns it off.
    */
   durable?: boolean
-  /** Called once the content is written. The former file stays unless this calls `replace`. */
-  commit?: ((replace: () => void) => void) | undefined
+  /** Called once the content is written to the file `temporary`. The former file stays unless this calls `replace`. */
+  commit?: ((replace: () => void, temporary: string) => void) | undefined
 }
 
 /**
@@ -63,7 +63,7 @@ export function replaceFile(
     commit(() => {
       renameSync(temporary, target)
       isReplaced = true
-    })
+    }, temporary)
   } catch (error) {
     throw naming(error, path)
   } finally {

@@ -25,6 +25,9 @@ export const dnsAddressMeta = 'isthmus-dns'
 /** Key in the node's `Meta` that is set if `up --dns` has root, so that programs can call those names. */
 export const hostWideMeta = 'isthmus-host-wide-names'
 
+/** Key in the node's `Meta` that is set if the host has the webhook of `isthmus up --notify`. */
+export const notifiesMeta = 'isthmus-notifies'
+
 /** Key in the node's `Meta` with the value of `isthmus up --max-connections`. The host's sidecars apply it without a restart. */
 export const maxConnectionsMeta = 'isthmus-max-connections'
 

@@ -2,6 +2,12 @@
 import type { Problem } from './traffic-summary.ts'
 
 /** The problems of one kind about the same services and peer have one identity, which stays the same for as long as they last. */
-export function identityOf({ kind, peer, service, source, destination }: Problem): string {
+export function identityOf({
+  kind,
+  peer,
+  service,
+  source,
+  destination,
+}: Pick<Problem, 'kind' | 'peer' | 'service' | 'source' | 'destination'>): string {
   return JSON.stringify([kind, peer, service, source, destination])
 }

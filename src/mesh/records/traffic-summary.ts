@@ -176,6 +176,8 @@ export const Problem = z.object({
   text: z.string(),
   /** Identical in the problems of one peer that have the same cause, such as a lost agent. */
   cause: z.string().optional(),
+  /** True if the last calls have failed, but so long ago that the present state is unknown. */
+  isUnknown: z.boolean().optional(),
   /** What to do or to look at next. */
   advice: z.string(),
   /** The words of the commands in `advice` (lib/text/advice.ts). */

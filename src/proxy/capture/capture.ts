@@ -16,7 +16,7 @@ import { outsideMesh, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/plan/transparent.ts'
 import type { Transport } from '../../wire/dns/recursors.ts'
 import { createTcpServer } from '../../wire/dns/tcp.ts'
-import { probe } from '../../wire/host-names.ts'
+import { type NamesFault, probe } from '../../wire/host-names.ts'
 import { serveName, type ByNameParts } from '../by-name/name-listeners.ts'
 import { RevocableSockets } from '../by-name/revocable-sockets.ts'
 import { DestinationAddresses } from '../control/destination-addresses.ts'
@@ -28,6 +28,8 @@ import { DnsRelay } from './dns-relay.ts'
 import { peekHost } from './host-peek.ts'
 import { HostWideNames } from './host-wide-names.ts'
 import { MeshDns } from './mesh-dns.ts'
+import { checkNames } from './names-check.ts'
+import { NamesWatch } from './names-watch.ts'
 import { bindSharedUdp, loadSystemCalls, originalDestination } from './system-sockets.ts'
 import { AppAddress } from '../inbound/app-address.ts'
 import type { CallerObserver } from '../inbound/caller-observer.ts'
@@ -53,6 +55,7 @@ export class Capture {
   #listeners: Listener[] = []
   #udp: UdpSocket[] = []
   #listensAt = ''
+  #namesWatch: NamesWatch | undefined
   readonly #destinations = new DestinationAddresses()
   #self: Self | undefined
 
@@ -70,6 +73,11 @@ export class Capture {
       message => this.#dns.answer(message),
       () => this.#failures.report('warn', '', `refused a DNS query: ${loopText()}`),
     )
+  }
+
+  /** The result of the last check of the host's names; undefined without one. */
+  get namesFaults(): NamesFault[] | undefined {
+    return this.#namesWatch?.faults
   }
 
   /** Resolves after the first attempt to bind each port. */
@@ -103,8 +111,21 @@ export class Capture {
   }
 
   #listenForHost(own: string, { dns, isCaptured }: NonNullable<Self['hostWide']>): void {
-    if (isCaptured) this.#listen('capture', { host: own, port: capturePorts.outbound }, socket => this.#serveHostWide(socket))
-    this.#serveDns('DNS of the host', { host: dns.address, port: dns.port }, async message => this.#hostWide.respond(message))
+    if (isCaptured) this.#captureForHost(own, this.#hostWide.port)
+    const at = { host: dns.address, port: dns.port }
+    this.#serveDns('DNS of the host', at, async message => this.#hostWide.respond(message))
+    this.#namesWatch = new NamesWatch(() => checkNames({ dns: at, isCaptured, wanted: this.#hostWide.table }), systemClock)
+  }
+
+  /** Takes any free port if another program has this one. The root process reads the port from the list of names. */
+  #captureForHost(host: string, port: number): void {
+    const onFailure = (code: string) => {
+      if (code !== 'EADDRINUSE' || port === 0) return true
+      this.#captureForHost(host, 0)
+      return false
+    }
+    const listener = this.#listen('capture', { host, port }, socket => this.#serveHostWide(socket), onFailure)
+    listener.whenListening(() => (this.#hostWide.port = listener.port!))
   }
 
   /**
@@ -133,6 +154,8 @@ export class Capture {
 
   #stopListening(): void {
     for (const each of [...this.#listeners, ...this.#udp]) each.close()
+    this.#namesWatch?.close()
+    this.#namesWatch = undefined
     this.#listeners = []
     this.#udp = []
   }
@@ -147,9 +170,21 @@ export class Capture {
    * Opens a listener. A failure on 127.0.0.1 or ::1 is logged only at debug level: these addresses are meant for a network namespace with
    * one sidecar, and on a shared host another sidecar may have bound them.
    */
-  #listen(what: string, { host, port }: HostPort, onConnection: (socket: ClientSocket) => void): Listener {
+  #listen(
+    what: string,
+    { host, port }: HostPort,
+    onConnection: (socket: ClientSocket) => void,
+    onFailure: (code: string) => boolean = () => true,
+  ): Listener {
     const { logger, sockets } = this.#parts
-    const options = { logger, sockets, plain: 'raw', optional: usualHosts.includes(host) ? 'debug' : 'warn', onConnection } as const
+    const options = {
+      logger,
+      sockets,
+      plain: 'raw',
+      optional: usualHosts.includes(host) ? 'debug' : 'warn',
+      onConnection,
+      onFailure,
+    } as const
     const listener = new Listener({ ...options, at: { address: host, port }, purpose: `${what} at ${host.replace('::1', 'IPv6')}` })
     this.#listeners.push(listener)
     return listener

@@ -2,6 +2,7 @@
  * The names of a host with `up --dns`, as the sidecar of `host` has them in its plan. It answers DNS queries for them and for nothing else,
  * and lists them in a file for the root process that maintains /etc/hosts (wire/host-names.ts).
  */
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { groupBy } from '../../lib/collections/group-by.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -12,40 +13,68 @@ import { hostKey, hostsOfService } from '../../mesh/names/imported-hosts.ts'
 import { localhostAddresses } from '../../mesh/names/partner-sites.ts'
 import { hostOf, parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
+import { capturePorts } from '../../mesh/plan/transparent.ts'
 import { isVirtualAddress } from '../../mesh/plan/virtual-address.ts'
 import { names, type NameRefusal } from '../../mesh/snapshot/snapshot.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
 import { rcodes, rrTypes, type DnsRecord } from '../../wire/dns/records.ts'
 import { writeRefusal } from '../../wire/dns/writer.ts'
-import { encodeHostNames, hostNamesFile, isHostName, nowhere, probe } from '../../wire/host-names.ts'
+import {
+  decodeCapturePort,
+  encodeCapturePort,
+  encodeHostNames,
+  type HostNameTable,
+  hostNamesFile,
+  isHostName,
+  nowhere,
+  probe,
+} from '../../wire/host-names.ts'
 import { reply } from './mesh-dns.ts'
 
 /** The forms in which Consul's clients look a peer's service up. They get the answers of its virtual name. */
 const serviceName = /^(?:_(.+)\._tcp|(.+))\.service\.([^.]+)\.peer\.consul$/
 
 export class HostWideNames {
+  table: HostNameTable = new Map()
+  #port: number | undefined
   readonly #file: string | undefined
   readonly #logger: Logger
   #plan: SidecarPlan | undefined
   #keys = new Map<string, string>()
   #listed = ''
-  #written: string | undefined
+  #written: { listed: string; port: number } | undefined
 
   constructor(cacheDir: string | undefined, logger: Logger) {
     this.#file = cacheDir ? join(cacheDir, hostNamesFile) : undefined
     this.#logger = logger
   }
 
+  /** The capture port. It starts as that of the previous process, so that a hot restart inherits the socket. */
+  get port(): number {
+    return (this.#port ??= storedPort(this.#file) ?? capturePorts.outbound)
+  }
+
+  set port(port: number) {
+    this.#port = port
+    this.#write()
+  }
+
   update(plan: SidecarPlan): void {
     if (plan.names !== this.#plan?.names || plan.self !== this.#plan.self) {
       this.#keys = new Map(Array.from(plan.names, ([key, { address = nowhere }]) => [address, key]))
-      this.#listed = encodeHostNames(tableOf(plan))
+      this.table = tableOf(plan)
+      this.#listed = encodeHostNames(this.table)
     }
     this.#plan = plan
-    if (this.#file === undefined || this.#listed === this.#written) return
+    this.#write()
+  }
+
+  #write(): void {
+    const { port } = this
+    if (this.#file === undefined || (this.#listed === this.#written?.listed && port === this.#written.port)) return
     try {
-      replaceFile(this.#file, this.#listed, 0o644, { durable: false })
-      this.#written = this.#listed
+      replaceFile(this.#file, encodeCapturePort(port) + this.#listed, 0o644, { durable: false })
+      this.#written = { listed: this.#listed, port }
     } catch (error) {
       this.#logger.error({ error: messageOf(error) }, 'cannot store the names of this host, so /etc/hosts is out of date: check the disk')
     }
@@ -81,6 +110,14 @@ export class HostWideNames {
   }
 }
 
+function storedPort(file: string | undefined): number | undefined {
+  try {
+    return file === undefined ? undefined : decodeCapturePort(readFileSync(file, 'latin1'))
+  } catch {
+    return undefined
+  }
+}
+
 /** Returns the answer and the additional records. Every resolver knows `localhost`, whereas only this server knows `addr.consul`. */
 function portRecords(name: string, { address, port }: { address: string; port: number }): [DnsRecord[], DnsRecord[]] {
   const isLocalhost = localhostAddresses.has(address)
@@ -93,18 +130,22 @@ function portRecords(name: string, { address, port }: { address: string; port: n
   return [[{ type: 'SRV', name, ttl: 0, priority: 1, weight: 1, port, target }], [reached]]
 }
 
-/** Returns the address of each host name, in a stable order. */
+/**
+ * Returns the address of each host name, in a stable order. If there are too many, the root process omits the last ones. So the imported
+ * hosts come first, which would otherwise lead to their public addresses, and the names that refuse every call come last.
+ */
 function tableOf({ names: known, self }: SidecarPlan): Map<string, string> {
-  const table = new Map<string, string>([[probe.name, probe.address]])
+  const entries: { host: string; address: string; rank: number }[] = [{ host: probe.name, address: probe.address, rank: 0 }]
   const imported = groupBy(self.importedHosts ?? [], each => each.peer)
   // A partner chooses the hosts of a pattern, and must not take one that the operator has given to another service.
   const exact = new Set(self.importedHosts?.map(each => each.host))
   for (const key of [...known.keys()].sort()) {
-    const [name, { address = nowhere }] = [names.parse(key), known.get(key)!]
+    const [name, { address = nowhere, refusal }] = [names.parse(key), known.get(key)!]
     const ofPeer = imported.get(name.peer) ?? []
     const isOwn = (host: string) => !exact.has(host) || ofPeer.some(each => each.host === host && each.service === name.service)
     for (const host of [hostOf(name), ...hostsOfService(ofPeer, name).filter(isOwn)])
-      if (name.peer !== '' && isHostName(host) && isVirtualAddress(address)) table.set(host, address)
+      if (name.peer !== '' && isHostName(host) && isVirtualAddress(address))
+        entries.push({ host, address, rank: exact.has(host) ? 0 : host !== hostOf(name) ? 1 : refusal ? 3 : 2 })
   }
-  return table
+  return new Map(entries.sort((a, b) => a.rank - b.rank).map(({ host, address }) => [host, address]))
 }

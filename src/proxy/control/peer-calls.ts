@@ -46,7 +46,7 @@ function* succeeded(before: TrafficSample, after: TrafficSample, own: string): G
   }
 }
 
-function wasServed(before: CallerCounts | undefined, after: CallerCounts): boolean {
+export function wasServed(before: CallerCounts | undefined, after: CallerCounts): boolean {
   const grew = (key: 'requests' | 'sentBytes' | 'receivedBytes' | 'failedConnections') => after[key] > (before?.[key] ?? 0)
   if (grew('requests')) return goodRequests(after) > goodRequests(before)
   // A pooled TCP connection may stay open for days, so its bytes count as calls.

@@ -9,12 +9,14 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { usableMemoryBytes } from '../../lib/usable-memory.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
+import type { NamesFault } from '../../wire/host-names.ts'
 import { snapshotHeartbeatMs } from '../../wire/internal-api.ts'
 import { observedPath } from '../../wire/observed.ts'
 import { TrafficAsk, trafficReportPath, type TrafficReport, trafficWindowMs, reportLimits } from '../../wire/traffic-report.ts'
 import { durationBoundsMs } from '../telemetry/durations.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
+import { CallOutcomes } from './call-outcomes.ts'
 import { PeerCalls } from './peer-calls.ts'
 import { TrafficHistory } from './traffic-history.ts'
 import { countedBetween, isEmpty, takeSample, type TrafficSample } from './traffic-sample.ts'
@@ -32,6 +34,7 @@ export interface TrafficReporterOptions {
 }
 
 const sampleMs = { asked: 1000, unasked: trafficWindowMs / 2 } as const
+const repeatNamesMs = 300_000
 
 export class TrafficReporter {
   readonly #options: TrafficReporterOptions
@@ -43,12 +46,14 @@ export class TrafficReporter {
   readonly #history: TrafficHistory
   readonly #warnings: UpstreamWarnings
   readonly #peerCalls: PeerCalls
+  readonly #outcomes = new CallOutcomes()
   #round: string | undefined
   #dueMs = 0
   /** The value of `metrics.activity()` at the last sample. */
   #activity = 0
   #isSending = false
   #staleCache: unknown
+  #namesReport: { faults: NamesFault[]; repeatAtMs: number } | undefined
 
   constructor(options: TrafficReporterOptions) {
     const { agent, metrics, signal } = options
@@ -66,6 +71,7 @@ export class TrafficReporter {
   /** Called for each `sync` line, with its `asks.traffic`. Takes a sample and sends a report when they are due. */
   onSync(asked: unknown, staleCache?: unknown): void {
     const nowMs = performance.now()
+    void this.#reportNames(nowMs)
     const ask = asked === undefined ? undefined : TrafficAsk.safeParse(asked).data
     // The proxies of a large cluster spread their reports over the interval.
     if (ask && ask.round !== this.#round) this.#dueMs = nowMs + Math.random() * Math.max(0, ask.everyMs - sampleMs.asked)
@@ -74,14 +80,15 @@ export class TrafficReporter {
     this.#staleCache = staleCache
     const isDue = ask !== undefined && nowMs >= this.#dueMs && !this.#isSending
     const samples = this.#samples
-    if (!isDue && nowMs - samples.at(-1)!.atMs < sampleMs.unasked) return
-    const { metrics } = this.#options
+    const { metrics, state } = this.#options
+    const { plan } = state
+    if (!isDue && nowMs - samples.at(-1)!.atMs < sampleMs[this.#outcomes.isBehind(plan) ? 'asked' : 'unasked']) return
     const [previous, activity] = [samples.at(-1)!, metrics.activity()]
     samples.push(isDue || activity !== this.#activity ? takeSample(metrics, nowMs, previous) : { ...previous, atMs: nowMs })
+    if (plan) this.#outcomes.add(previous, samples.at(-1)!, plan, activity !== this.#activity)
     this.#activity = activity
     this.#history.add(samples.at(-1)!)
     while (nowMs - samples[1]!.atMs >= trafficWindowMs) samples.shift()
-    const { plan } = this.#options.state
     if (plan)
       this.#peerCalls
         .report(previous, samples.at(-1)!, plan)
@@ -95,6 +102,20 @@ export class TrafficReporter {
       ...this.#report(ask),
       ...(typeof staleCache === 'string' && { staleCache: staleCache.slice(0, reportLimits.nameLength) }),
     })
+  }
+
+  /** Reports the check of the host's names without being asked, so that alerts have it. The repetition corrects a restored server. */
+  async #reportNames(nowMs: number): Promise<void> {
+    const { metrics, proxyId, logger, signal } = this.#options
+    const faults = metrics.gauges.namesFaults()
+    if (!faults || (faults === this.#namesReport?.faults && nowMs < this.#namesReport.repeatAtMs)) return
+    this.#namesReport = { faults, repeatAtMs: nowMs + repeatNamesMs }
+    try {
+      await this.#agent.put(observedPath(proxyId), { sightings: [], namesFaults: faults }, signal)
+    } catch (error) {
+      this.#namesReport.repeatAtMs = nowMs + trafficWindowMs
+      logger.debug({ error: messageOf(error) }, "failed to report the check of the host's names; retrying")
+    }
   }
 
   #report({ everyMs }: TrafficAsk): TrafficReport {
@@ -121,6 +142,7 @@ export class TrafficReporter {
       ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers, unreachedMs: gauges.unreachedMs() }),
       ...(stalled.length > 0 && { stalled: stalled.slice(0, reportLimits.upstreams) }),
       limits: limits.read(),
+      outcomes: this.#outcomes.report(last.atMs),
       memoryBytes: this.#memoryBytes,
       keyFailures: Array.from(keyFailures, ({ sinceMs, ...each }) => ({ ...each, ageMs: Math.max(0, last.atMs - sinceMs) })),
     }

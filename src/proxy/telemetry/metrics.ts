@@ -6,6 +6,7 @@ import type { Cause } from './request-record.ts'
 import type { KeyFailure } from '../../wire/key-refresher.ts'
 import { createRegistry, Gauge, readMetrics, registerCollected, registerCounter, Registry, type MetricsJson } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
+import type { NamesFault } from '../../wire/host-names.ts'
 import { isServerError } from '../../mesh/balance/request-attempts.ts'
 import type { AvoidanceCause } from '../../mesh/records/avoidance.ts'
 import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
@@ -127,6 +128,8 @@ export class ProxyMetrics {
     /** Names of the upstreams whose port cannot be bound. */
     unbound: (): readonly string[] => [],
     isBinding: (): boolean => false,
+    /** The faults of the names of `up --dns`; undefined unless this sidecar has checked them. */
+    namesFaults: (): NamesFault[] | undefined => undefined,
     open: new Map<Direction, () => number>(),
     /** The number of ejected endpoints of each upstream. A gateway has a single entry. */
     ejected: new Map<string, () => number>(),

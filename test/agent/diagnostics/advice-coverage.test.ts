@@ -10,7 +10,7 @@ const kinds = {
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
     upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-misnamed peer-pending peer-silent share-down
-    share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-skipped file-waiting limit-reached restriction-open`),
+    share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-skipped file-waiting limit-reached restriction-open names-broken`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
   /** Their advice has no command, or one that changes nothing. */
@@ -38,6 +38,8 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'acl token create': 'lacks a token, and its advice works',
     'acl set-agent-token': 'lacks a token, and its advice works',
   },
+  'names-problems': { up: { notRun: 'needs a host with --dns, as in test/e2e/up-dns.test.ts' } },
+  'notified-problems': { up: { notRun: "needs the operator's webhook; see test/e2e/up-join.test.ts" } },
   'dormant-entries': { 'config write': 'entry-dormant' },
   'file-problems': {
     apply: { notRun: 'repeats the command that has failed; see test/e2e/sharing/apply.test.ts' },

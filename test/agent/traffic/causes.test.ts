@@ -257,7 +257,7 @@ t.test('details of servers and of etcd need operator:read', t => {
     failureTolerance: 0,
   }
   const texts = (by: typeof denyAllAuthorizer) =>
-    [...serverProblems({ ownNode: 's1', health, silent: [], writeFailures: [] }, by)].map(({ text }) => text)
+    [...serverProblems({ ownNode: 's1', health, silent: [], writeFailures: [], fullDisks: [] }, by)].map(({ text }) => text)
   t.same(texts(managementAuthorizer), [
     'Server s2 is down; one more failure may stop all writes.',
     'In etcd, member e1 (127.0.0.1:2379) does not answer; one more failure may stop all writes.',

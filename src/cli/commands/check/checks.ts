@@ -38,7 +38,8 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
   // Compare expiry times with the server's clock, which may differ from this host's.
   const nowMs = Date.parse(summary.time)
   const skew = Math.abs(Date.now() - nowMs)
-  const causes = new Causes(summary.problems)
+  const local = await hostProblems(client, context)
+  const causes = new Causes(summary.problems.filter(each => !local.supersedes(each.cause)))
   const partly = client.wasFiltered
     ? [warning('the token may not read everything, so problems may be missing', 'use a token with builtin/global-read-only')]
     : []
@@ -49,9 +50,7 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
       ...partly,
       ...(summary.isCauses ? [] : [warning(earlierServerNote, 'upgrade it; on a host of "isthmus up", repeat that command')]),
       ...(await agentWarnings(client)),
-      ...(await hostProblems(client, context)).map(({ Severity, Text, Advice }) =>
-        (Severity === 'critical' ? failed : warning)(Text, Advice),
-      ),
+      ...local.problems.map(({ Severity, Text, Advice }) => (Severity === 'critical' ? failed : warning)(Text, Advice)),
       ...causes.take('agent'),
     ],
   ]

@@ -1,6 +1,7 @@
 /** The problems that `status` and `check` add to the agent's: those of a client agent's disk, of the installation, of the next boot, and of `--dns`. */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { namesCause } from '../../../agent/diagnostics/names-problems.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
@@ -15,9 +16,18 @@ import { programDigest, programPath } from './installation.ts'
 import { nameProblems } from './names/name-problems.ts'
 import { bootObstacles, installedDirectory } from './systemd.ts'
 
-export async function hostProblems(client: AgentClient, context: CliContext): Promise<StatusProblem[]> {
+export interface HostProblems {
+  problems: StatusProblem[]
+  /** True if the agent's problem with this `cause` is an earlier result of the same checks. */
+  supersedes: (cause: string | undefined) => boolean
+}
+
+export async function hostProblems(client: AgentClient, context: CliContext): Promise<HostProblems> {
   const host = hostOfClient(client, context)
-  return [...(await ownStoreProblems(client)), ...(host ? await installationProblems(host, client) : [])]
+  return {
+    problems: [...(await ownStoreProblems(client)), ...(host ? await installationProblems(host, client) : [])],
+    supersedes: cause => host !== undefined && cause?.startsWith(namesCause(host.settings.name)) === true,
+  }
 }
 
 /** The servers do not know the state of a client agent's disk. Reports nothing if the token lacks `agent:read`. */

@@ -22,6 +22,7 @@ import {
   wanBindPortKey,
   followsFileMeta,
   maxConnectionsMeta,
+  notifiesMeta,
 } from '../../../mesh/catalog/single-host.ts'
 
 /** In the order of starting. */
@@ -263,6 +264,7 @@ export class Host {
         [followsFileMeta]: apply && 'true',
         [dnsAddressMeta]: dns && hostPort(this.dnsHost, dns.port),
         [maxConnectionsMeta]: maxConnections?.toString(),
+        [notifiesMeta]: this.settings.notify && 'true',
         [hostWideMeta]: dns?.isHostWide ? 'true' : undefined,
       },
       bind_addr: bind,

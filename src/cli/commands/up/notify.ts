@@ -1,10 +1,12 @@
 /** The webhooks of `isthmus up`. Their URLs are secrets: each is stored only in a file of the agent's user, and is never printed. */
 import type { Command } from 'commander'
 import { rmSync } from 'node:fs'
+import type { AgentClient } from '../../../api-client/client.ts'
 import { hookUrl } from '../../../lib/net/hook-url.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { type AgentProblem, notifyTestPath } from '../../../wire/status.ts'
 import { readTextValue } from '../../command.ts'
+import { completeSummary } from '../top/top.ts'
 import { hookFile } from './host.ts'
 import type { Phases, Up } from './step.ts'
 
@@ -23,7 +25,7 @@ export function withNotifyFlags(command: Command): Command {
     .option('--no-notify', 'stop posting, and delete the URL')
     .option('--heartbeat <url>', 'request this URL every minute, so that an outside monitor notices a dead host; also @FILE')
     .option('--no-heartbeat', 'stop the heartbeat, and delete the URL')
-    .option('--notify-test', 'send a test message and a heartbeat, and fail unless they are accepted')
+    .option('--notify-test', 'send a test message and a heartbeat, and fail unless problems would be posted')
 }
 
 /** Returns command-line arguments without the URLs of these flags. */
@@ -58,15 +60,23 @@ export async function notifyStep({ host, flags, context, warn, fail }: Up<Notify
     async verify() {
       if (given.size === 0 && !flags.notifyTest) return {}
       const failures = await host.client().json<AgentProblem[]>('POST', notifyTestPath)
+      if (host.settings.joined && host.settings.notify) failures.push(...(await serverFailures(host.client())))
       for (const { Text, Advice } of failures) (flags.notifyTest ? fail : warn)(new UserError(`${Text} ${Advice}`))
       if (failures.length > 0) return {}
       const { notify, heartbeat, joined } = host.settings
-      const ofJoined = joined ? ' This host posts only that it has lost the first one, so run --notify there, too.' : ''
+      const ofJoined = joined ? " This host posts only that it has lost the first one, which posts the cluster's problems." : ''
       return {
         lines: [notify ? `The webhook has accepted a test message.${ofJoined}` : '', heartbeat ? 'The heartbeat was accepted.' : ''],
       }
     },
   }
+}
+
+/** A joined host relies on a server to post the cluster's problems. */
+async function serverFailures(client: AgentClient): Promise<AgentProblem[]> {
+  const { problems } = (await completeSummary(client, { limit: 10_000, causes: 'true' })).summary
+  const failing = problems.filter(({ kind, cause }) => kind === 'notify-failing' && cause !== 'heartbeat')
+  return failing.map(({ text, advice }) => ({ Text: text, Advice: advice }))
 }
 
 async function readUrl(value: string, flag: string, context: Up<NotifyFlags>['context']): Promise<string> {

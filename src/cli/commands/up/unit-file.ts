@@ -88,7 +88,8 @@ WantedBy=multi-user.target
 
 /**
  * The root unit of `--dns`. It starts before the services that use the network, so that none resolves a name while it leads nowhere. It can
- * write all of /etc, because replacing /etc/hosts takes a rename.
+ * write all of /etc, because replacing /etc/hosts takes a rename. Only its main process gets SIGTERM, because it then runs `ip` and `nft`
+ * to close the names.
  */
 export function namesUnitFile(host: Host, node: string, program: string): string {
   return `${unitMark}${host.directory}
@@ -106,6 +107,7 @@ ExecReload=/bin/sh -c 'kill -USR2 $MAINPID'
 Restart=always
 RestartSec=1
 TimeoutSec=20
+KillMode=mixed
 ReadWritePaths=/etc
 ${visiblePaths(host, node, program)}
 CapabilityBoundingSet=CAP_NET_ADMIN CAP_DAC_READ_SEARCH

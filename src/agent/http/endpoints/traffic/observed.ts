@@ -1,5 +1,6 @@
 /** Endpoints for the callers that sidecars have observed, and for the intentions that would allow them. */
 import { encode } from '../../../../lib/shape.ts'
+import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { entryWithSource, type IntentionsEntry } from '../../../../mesh/explain/entry-with-source.ts'
 import { ObservedReport, suggestionsPath, type PeerCall, type Suggestions } from '../../../../wire/observed.ts'
@@ -14,7 +15,8 @@ import { type Call, type Route, route } from '../../route.ts'
 import { directOnly, localCaller, proxyOf, reportOf, serviceOfProxy } from '../proxies/internal.ts'
 
 async function report(call: Call): Promise<Reply> {
-  const { sightings, peerCalls } = reportOf(call, ObservedReport)
+  const { sightings, peerCalls, namesFaults } = reportOf(call, ObservedReport)
+  if (namesFaults && serviceOfProxy(call) === hostService) await call.agent.observations.noteNames(proxyOf(call).node, namesFaults)
   await notePeerCalls(call, peerCalls)
   if (sightings.length === 0) return json({ again: [] })
   const { platform } = call.agent.observations

@@ -5,13 +5,14 @@ import { listeningAddresses } from '../../../../lib/dial/listeners.ts'
 import { messageOf } from '../../../../lib/errors.ts'
 import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
+import { answersQueries } from '../../../../proxy/capture/names-check.ts'
+import { hostsPath, parseHosts, readHosts } from '../../../../wire/hosts-file.ts'
 import { poll } from '../../../poll.ts'
 import type { Host } from '../host.ts'
 import { nextPort } from '../settings.ts'
 import type { Phases, Report, Up } from '../step.ts'
-import { hostsPath, parseHosts, readHosts } from './hosts-block.ts'
 import { endNames, hasNames, otherOwner } from './keeper.ts'
-import { answersQueries, whyNamesFail } from './name-problems.ts'
+import { whyNamesFail } from './name-problems.ts'
 import { checkRule, conflictText, readRoutes } from './redirection.ts'
 
 const usualPort = 8600
@@ -35,7 +36,8 @@ export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
     }
   }
   // Repeating the flag moves a port that another program has taken.
-  const keptPort = former.dns && (!flags.dns || (await answersQueries(host, former.dns.port))) ? former.dns.port : undefined
+  const keptPort =
+    former.dns && (!flags.dns || (await answersQueries({ host: host.dnsHost, port: former.dns.port }))) ? former.dns.port : undefined
   host.settings.dns = isWanted ? { port: keptPort ?? (await freePort(host, former.dns?.port)), isHostWide } : undefined
   const activate = async (): Promise<Report> => {
     const isUpgrade = former.applied?.program !== host.settings.applied?.program

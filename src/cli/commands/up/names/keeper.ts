@@ -1,16 +1,25 @@
 /**
- * The root part of `up --dns`: it keeps the rule, the routes and the block in /etc/hosts current. Its only input is the list of names that
- * the unprivileged sidecars write, and it opens no network connection.
+ * The root part of `up --dns`: it keeps the rule, the routes and the block in /etc/hosts current. Its only input is the file in which
+ * the unprivileged sidecars list the names and their port, and it opens no network connection.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
-import { closeSync, constants, existsSync, fstatSync, openSync, readSync, unwatchFile, watchFile } from 'node:fs'
-import { join } from 'node:path'
+import { closeSync, constants, existsSync, fstatSync, lstatSync, openSync, readSync, unwatchFile, watchFile } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { messageOf } from '../../../../lib/errors.ts'
 import { UserError } from '../../../../lib/user-error.ts'
-import { decodeHostNames, hostNameLimits, hostNamesFile, type HostNameTable, nowhere } from '../../../../wire/host-names.ts'
+import { capturePorts } from '../../../../mesh/plan/transparent.ts'
+import {
+  decodeCapturePort,
+  decodeHostNames,
+  hostNameLimits,
+  hostNamesFile,
+  type HostNameTable,
+  nowhere,
+} from '../../../../wire/host-names.ts'
+import { hostsPath, parseHosts, readHosts } from '../../../../wire/hosts-file.ts'
 import type { Settings } from '../host.ts'
 import { toolEnvironment } from '../installation.ts'
-import { hostsPath, parseHosts, readHosts, withBlock, writeHosts } from './hosts-block.ts'
+import { withBlock, writeHosts } from './hosts-block.ts'
 import { closeRedirection, conflictText, openRedirection, readRoutes, removeRedirection } from './redirection.ts'
 
 /** `checkMs` is the interval of a full check, which finds what no event reports, such as a deleted route. */
@@ -20,7 +29,7 @@ const maxWrites = 5
 const listPath = (directory: string) => join(directory, 'sidecars', hostNamesFile)
 
 /** Returns undefined if there is no list. The path must not lead elsewhere, because another user controls it. */
-export function readListedNames(directory: string): HostNameTable | undefined {
+export function readNamesList(directory: string): { names: HostNameTable; port: number | undefined } | undefined {
   const path = listPath(directory)
   if (!existsSync(path)) return undefined
   const file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
@@ -28,7 +37,8 @@ export function readListedNames(directory: string): HostNameTable | undefined {
     const stats = fstatSync(file)
     if (!stats.isFile() || stats.size > hostNameLimits.fileBytes) throw new UserError(`${path} is not a list of names. Delete it.`)
     const bytes = Buffer.alloc(stats.size)
-    return decodeHostNames(bytes.toString('latin1', 0, readSync(file, bytes)))
+    const text = bytes.toString('latin1', 0, readSync(file, bytes))
+    return { names: decodeHostNames(text), port: decodeCapturePort(text) }
   } finally {
     closeSync(file)
   }
@@ -127,6 +137,9 @@ export class NamesKeeper {
     const directory = this.#directory
     const other = otherOwner(directory)
     if (other) throw new UserError(`the host in ${other} has the names of this machine.`)
+    const list = readNamesList(directory)
+    // The sidecars' user owns the directory of the list, and cannot give it away.
+    const uid = lstatSync(dirname(listPath(directory)), { throwIfNoEntry: false })?.uid ?? 0
     let isOpen = false
     try {
       const routes = readRoutes()
@@ -134,11 +147,10 @@ export class NamesKeeper {
         if (routes.state !== 'missing') removeRedirection()
         throw new UserError(`${conflictText(routes.conflict)}.`)
       }
-      openRedirection(routes)
+      openRedirection(routes, { port: list?.port ?? capturePorts.outbound, uid })
       isOpen = true
     } finally {
-      const listed = readListedNames(directory)
-      editBlock(directory, present => (isOpen ? (listed ?? present) : leadingNowhere(listed ?? present)))
+      editBlock(directory, present => (isOpen ? (list?.names ?? present) : leadingNowhere(list?.names ?? present)))
     }
   }
 

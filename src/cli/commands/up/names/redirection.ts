@@ -6,6 +6,7 @@ import { spawnSync } from 'node:child_process'
 import { UserError } from '../../../../lib/user-error.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { captureAddress, capturePorts, virtualNetwork } from '../../../../mesh/plan/transparent.ts'
+import { synAck } from '../../connect/redirect-rules.ts'
 import { toolEnvironment } from '../installation.ts'
 
 /** 240.0.0.0/4 without 255.0.0.0/8, which has the broadcast address and no virtual ones. */
@@ -14,20 +15,39 @@ const networks = ['240.0.0.0/5', '248.0.0.0/6', '252.0.0.0/7', '254.0.0.0/8']
 const metric = `metric ${capturePorts.outbound}`
 const table = 'table ip isthmus_dns'
 const inRange = 'ip daddr 240.0.0.0-254.255.255.255'
-export const captureAt = `${captureAddress(hostService)}:${capturePorts.outbound}`
+const address = captureAddress(hostService)
+
+/** The socket at which the sidecars accept the redirected connections. */
+export interface CaptureSocket {
+  port: number
+  uid: number
+}
 
 /** Deleting a missing table fails, so it is declared first. */
 const withoutRules = `${table}\ndelete ${table}\n`
 
 /**
  * The rules of `connect redirect-traffic` come first, so that an app with its own sidecar keeps its identity. The routes lead to loopback,
- * where a datagram would reach a local server, so whatever is not redirected is rejected.
+ * where a datagram would reach a local server, so whatever is not redirected is rejected. Another program may take the port while the
+ * sidecars restart, so only a socket of their user can complete a handshake.
  */
-const rules = `${withoutRules}${table} {
-  chain capture { type nat hook output priority -99; ${inRange} meta l4proto tcp dnat to ${captureAt}; }
-  chain refuse { type filter hook output priority -98; ${inRange} reject; }
+function rules({ port, uid }: CaptureSocket): string {
+  const ofOtherUser = `ct status dnat ip saddr ${address} tcp sport ${port} ${synAck} meta skuid != ${uid}`
+  return `${withoutRules}${table} {
+  chain capture { type nat hook output priority -99; ${inRange} meta l4proto tcp dnat to ${address}:${port}; }
+  chain refuse { type filter hook output priority -98; ${inRange} reject; ${ofOtherUser} drop; }
 }
 `
+}
+
+/** Refuses a program that listens on all addresses, even if it runs as the sidecars' user, which is root with `--foreground`. */
+function wildcardRule({ port }: CaptureSocket): string {
+  const toWildcard = `ct status dnat ip daddr ${address} tcp dport ${port} socket wildcard 1`
+  return `${table} {
+  chain wildcard { type filter hook input priority -98; ${toWildcard} reject with tcp reset; }
+}
+`
+}
 
 function attempt(program: 'ip' | 'nft', args: string[], input?: string) {
   const result = spawnSync(program, args, { encoding: 'utf8', env: toolEnvironment, input, timeout: 10_000 })
@@ -68,14 +88,16 @@ export function conflictText(route: string): string {
 
 /** Throws if the rule could not be installed. It changes nothing. */
 export function checkRule(): void {
-  load(rules, '--check')
+  load(rules({ port: capturePorts.outbound, uid: 0 }), '--check')
 }
 
 /** Installs whatever is missing. Without the rule, the routes still keep the packets on this host, and no local server can answer them. */
-export function openRedirection({ state }: Routes): void {
+export function openRedirection({ state }: Routes, socket: CaptureSocket): void {
   try {
     const present = attempt('nft', ['list', ...table.split(' ')]).stdout
-    if (!present.includes(captureAt) || !present.includes('reject')) load(rules)
+    const isCurrent = [`${address}:${socket.port}\n`, ' reject\n', `skuid != ${socket.uid} `].every(part => present.includes(part))
+    // Linux before 5.10 cannot match a wildcard socket.
+    if (!isCurrent && attempt('nft', [rules(socket) + wildcardRule(socket)]).status !== 0) load(rules(socket))
   } catch (error) {
     if (state !== 'closed') closeRoutes()
     throw error

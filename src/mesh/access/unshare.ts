@@ -5,7 +5,7 @@ import { expiryMsOf, ServiceIntentions } from '../config/intention-entry.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import { isOfCommand, resourcesOfItem, withCommandsNeed } from '../sharing/claims.ts'
 import { membersOf } from '../sharing/share-members.ts'
-import { hasExpired, isRevocation, wasDenied, type StoredSource } from '../sharing/share-state.ts'
+import { hasExpired, isRevocation, revokedDescription, wasDenied, type StoredSource } from '../sharing/share-state.ts'
 import {
   deniedIfExpired,
   exportItem,
@@ -68,7 +68,9 @@ function withoutShares(entries: ShareEntries, service: string, callers: readonly
     if (!callers.some(each => (each.name === '' ? each.peer === source.peer : isCaller(source, each)))) return source
     if (wasDenied(source)) return revocationOf({ name: source.name, peer: source.peer! })
     if (grantsAccess(source) || hasExpired(source)) return []
-    return isInAuditMode(entry) ? { ...source, action: 'deny', permissions: undefined, isRevoked: true } : source
+    return isInAuditMode(entry)
+      ? { ...source, action: 'deny', permissions: undefined, description: revokedDescription, isRevoked: true }
+      : source
   })
   return { ...entry, sources }
 }

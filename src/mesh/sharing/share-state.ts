@@ -65,13 +65,17 @@ export function withDenial(expired: StoredSource): StoredSource {
   return { ...expired, isAlsoDenied: true, description: expired.description!.replace('(', '(denied; ') }
 }
 
+/** Consul's API has no field for a revocation, so its description carries it through a file, to a cluster that no longer stores it. */
+export const revokedDescription = 'revoked by isthmus'
+
 export function isRevocation({ action, isRevoked }: StoredSource): boolean {
   return action === 'deny' && isRevoked === true
 }
 
 /** Restores the fields that the API does not show, if `source` is a copy of `stored` that a client has written back. */
 export function withStoredTerms(source: IntentionSource, stored: StoredSource | undefined): StoredSource {
-  if (stored && isRevocation(stored) && source.action === 'deny') return { ...source, isRevoked: true }
+  const isCopy = source.description === revokedDescription || (stored !== undefined && isRevocation(stored))
+  if (isCopy && source.action === 'deny') return { ...source, isRevoked: true }
   if (!stored?.beforeExpiry || source.action !== 'deny' || source.description !== stored.description) return source
   const { beforeExpiry, expiredAt, isAlsoDenied } = stored
   return { ...source, beforeExpiry, ...(expiredAt && { expiredAt }), ...(isAlsoDenied && { isAlsoDenied }) }

@@ -14,7 +14,7 @@ import { quotaText, type Quota } from '../config/quotas.ts'
 import type { ServiceResolver } from '../config/routing-entry.ts'
 import { membersOf, type MemberEntries } from './share-members.ts'
 import { DiscoveryChain } from '../routing/discovery-chain.ts'
-import { type StoredSource, expiredDescription, expiryOf, hadAllowedAll, hasExpired, wasDenied } from './share-state.ts'
+import { type StoredSource, expiredDescription, expiryOf, hadAllowedAll, hasExpired, revokedDescription, wasDenied } from './share-state.ts'
 import { termsLine } from './terms-line.ts'
 import type { SamenessGroup } from '../config/sameness-group.ts'
 import { expanded, type GroupContext } from './group-expansion.ts'
@@ -75,7 +75,7 @@ export function isCaller(source: IntentionSource, { name, peer }: PeerCaller): b
 }
 
 export function revocationOf(caller: Pick<IntentionSource, 'name' | 'peer' | 'partition'>): StoredSource {
-  return { ...IntentionSource.parse({ ...caller, action: 'deny' }), isRevoked: true }
+  return { ...IntentionSource.parse({ ...caller, action: 'deny', description: revokedDescription }), isRevoked: true }
 }
 
 export function exportItem(service: string, peer: string) {

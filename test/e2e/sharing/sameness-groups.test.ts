@@ -105,6 +105,11 @@ await t.test('a copy of an entry with a revocation closes the same access', asyn
   await passes()
   await write(copy as object)
   t.equal(await statusOf(), 403)
+  await west.api('PUT', '/v1/config', {
+    ...(copy as { Sources: object[] }),
+    Sources: [...(copy as { Sources: object[] }).Sources, { ...ofGroup, Name: 'job' }],
+  })
+  t.match(await run(west, 'share'), /api +job@partner-east +denied/, 'also against a source that the group gets later')
 })
 
 await t.test('a member that has lost all services gains none that its group gets later', async t => {

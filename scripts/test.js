@@ -4,10 +4,10 @@ import { writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { InvalidArgumentError, program } from 'commander'
 import { runJobs } from './runner/pool.js'
-import { printList, printTotal } from './runner/report.js'
+import { printList, printTotal, sumOf } from './runner/report.js'
 import { testJob } from './runner/test-job.js'
 import { buildTestBundle } from './test-bundle/build.js'
-import { compiledTest, quickTests, slowTests, testsBesideChanges, testsWithLatencyTargets } from './test-files.js'
+import { compiledTest, quickTests, slowTests, testFiles, testsBesideChanges, testsWithLatencyTargets } from './test-files.js'
 
 function parseRounds(text) {
   if (!/^[1-9]\d{0,3}$/.test(text)) throw new InvalidArgumentError('Give a number from 1 to 9999, as in --stress 10.')
@@ -60,6 +60,19 @@ try {
   program.error(`error: ${error.message}`)
 }
 
+/** Says what the last line counts, and what a passing run has not shown. */
+function printScope(results) {
+  const ran = new Set(results.map(({ name }) => name.split(/@(?=[^/]*$)/)[0]))
+  const all = testFiles()
+  const part = files => `${files.filter(file => ran.has(file)).length} of ${files.length}`
+  const endToEnd = part(all.filter(file => file.startsWith('dist/test/e2e/')))
+  console.log(
+    `\nRan ${sumOf(results, 'cases')} cases in ${part(all)} test files, among them ${endToEnd} in test/e2e. The last line counts their assertions.`,
+  )
+  if (ran.size < all.length)
+    console.log('To run all files: npm run test:all. To also install the programs that some need, and to lint: .ci/run')
+}
+
 if (stress) keepProcessorsBusy()
 const results = await runJobs(Array.from({ length: stress ?? 1 }, () => jobs).flat())
 if (options.results) writeFileSync(options.results, JSON.stringify(results))
@@ -70,4 +83,5 @@ const withCount = name => `${name}: ${failures.filter(each => each === name).len
 printList('Failed files', stress ? failed.map(withCount) : failed)
 const script = timed ? 'run bench:targets' : deep ? 'run test:deep' : 'test'
 if (failed.length > 0) console.log(`Run them again: npm ${script} -- ${stress ? `--stress ${stress} ` : ''}${failed.join(' ')}`)
+printScope(results)
 process.exitCode = printTotal(results)

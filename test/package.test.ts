@@ -2,7 +2,7 @@
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chmodSync, cpSync, existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { join, resolve } from 'node:path'
+import { dirname, join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
 import { isDeep } from './support/deep.ts'
@@ -45,6 +45,20 @@ t.test('nothing is packed that only the development of isthmus needs', t => {
   )
   t.ok(paths.includes('dist/bin/isthmus.js') && paths.includes('dist/src/index.d.ts'))
   t.notOk(paths.includes('dist/src/lib/text/hcl.d.ts'), 'declarations that no entry point reaches are left out')
+  t.end()
+})
+
+t.test('every link of the packed manual leads to a packed file', t => {
+  const paths = packed.files.map(({ path }) => path)
+  const isPacked = (target: string) => paths.some(path => path === target || path.startsWith(`${target}/`))
+  const dead = paths
+    .filter(path => path.endsWith('.md'))
+    .flatMap(page =>
+      Array.from(readFileSync(join(root, page), 'utf8').matchAll(/\]\((?![a-z]+:|#)([^)#\s]+)/g), ([, link]) => link!)
+        .filter(link => !isPacked(join(dirname(page), link).replace(/\/$/, '')))
+        .map(link => `${page}: ${link}`),
+    )
+  t.same(dead, [])
   t.end()
 })
 

@@ -61,6 +61,11 @@ t.test('test/rerun.txt lists no file that mentions seeds, denied access or lost 
 t.test('--stress repeats a file, and fails if any run fails', async t => {
   const { status, stdout } = spawnSync(process.execPath, ['scripts/test.js', '--stress', '2', testFile(failsOnce)], { encoding: 'utf8' })
   t.equal(status, 1, 'the exit code is 1')
+  t.match(
+    stdout,
+    /\nRan 2 cases in 0 of \d+ test files.*\nTo run all files: npm run test:all/,
+    'it says what it ran, and how to run the rest',
+  )
   t.match(stdout, /case.mjs: 1 of 2 runs\n[^]*\n1 passed, 1 failed\n$/, 'it counts the failed runs')
 })
 

@@ -47,7 +47,9 @@ function resultOf(name, { stdout, stderr, problem, elapsedS, cpuS }, withFigures
   const hasCrashed = count('fail') === 0 && (problem !== undefined || count('total') === 0)
   if (hasCrashed) details.push(`${problem ?? 'it ran no assertion'}; its last output was:\n${stdout.slice(-2000)}`)
   const counts = { pass: count('pass'), fail: hasCrashed ? 1 : count('fail'), skip: count('skip') }
-  return { name, ...counts, elapsedS, cpuS, details: details.filter(Boolean).join('\n') }
+  // A file without `t.test` is one case.
+  const cases = stdout.match(/^\s*# Subtest/gm)?.length ?? 1
+  return { name, ...counts, cases, elapsedS, cpuS, details: details.filter(Boolean).join('\n') }
 }
 
 function removeTestdirs(file) {

@@ -1,4 +1,4 @@
-// A vendor with `isthmus up --dns` calls two customers by name, and keeps their web pages apart: docs/host-names.md.
+// A vendor with `isthmus up --dns` calls two customers by name, and keeps their web pages apart: docs/host-wide-names.md.
 import { appendFileSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'

@@ -1,4 +1,4 @@
-// A vendor with two hosts of `isthmus up`, and its customer: docs/second-host.md.
+// A vendor with two hosts of `isthmus up`, and its customer: docs/redundant-host.md.
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
@@ -204,7 +204,7 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
         `--initial-cluster=${machines.map(each => `${each.address}=http://${each.address}:2380`).join()}`,
       )
     // The page's files are used without TLS, which test/agent/store/etcd/access.test.ts covers.
-    const page = readFileSync('docs/second-host.md', 'utf8')
+    const page = readFileSync('docs/redundant-host.md', 'utf8')
       .replaceAll('https:', 'http:')
       .replaceAll(/.*_file .*\n/g, '')
     const copyFromPage = (name: string, directory: string) =>

@@ -4,12 +4,12 @@ import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync } from 'n
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { program } from 'commander'
-import { manifest } from './checkout.js'
+import { manifest, run } from './checkout.js'
 import { assemble } from './directory.js'
 import { packArchive, packDeb, packRpm } from './formats.js'
 import { compileLmdb, verifyPortable } from './glibc.js'
 import { checkInputs, withInputOptions } from './inputs.js'
-import { openRuntime } from './runtime.js'
+import { openRuntime, refuseCrashingNode } from './runtime.js'
 
 const maxDownloadMB = 40
 
@@ -24,6 +24,7 @@ async function buildPackages(work) {
   const [directory, output] = [join(work, 'isthmus'), join(work, 'output')]
   const { prefix, isOfficial } = openRuntime(options.runtime, work)
   const isTestBuild = quick || !isOfficial
+  if (!isTestBuild) await refuseCrashingNode(run(join(prefix, 'bin/node'), ['--version']).trim())
   const lmdb = quick ? undefined : compileLmdb(options.toolchain, prefix, work)
   await assemble(directory, { nodePrefix: prefix, lmdb, isTestBuild })
   if (!quick) verifyPortable(directory)

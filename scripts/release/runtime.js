@@ -29,6 +29,15 @@ export function openRuntime(path, work) {
   return { prefix, isOfficial: true }
 }
 
+/** Throws for a Node that only a test build may contain. The checkout must be built. */
+export async function refuseCrashingNode(version) {
+  const { crashesOnCurves, nodeToInstall } = await import('../../dist/src/lib/tls/crashing-nodes.js')
+  assert.ok(
+    !crashesOnCurves(version),
+    `Node ${version} crashes on brainpool certificates. Use ${nodeToInstall}, or unpack the archive and name the directory for a test build`,
+  )
+}
+
 /** Returns bin/node and the libraries that it loads from the prefix. An official Node has no such library. */
 function runtimeFiles(prefix) {
   const files = new Set(['bin/node'])

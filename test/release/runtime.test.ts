@@ -3,8 +3,9 @@ import { createHash } from 'node:crypto'
 import { join, resolve } from 'node:path'
 import t from 'tap'
 
-const { verifyRuntime } = (await import(resolve('scripts/release/runtime.js'))) as {
+const { verifyRuntime, refuseCrashingNode } = (await import(resolve('scripts/release/runtime.js'))) as {
   verifyRuntime: (path: string, pins: string) => boolean
+  refuseCrashingNode: (version: string) => Promise<void>
 }
 
 t.test('a runtime is official, a test build, or refused', t => {
@@ -19,4 +20,9 @@ t.test('a runtime is official, a test build, or refused', t => {
   t.throws(() => verifyRuntime(join(folder, foreign), pins), /is for another machine/)
   t.throws(() => verifyRuntime(folder, pins), /is no runtime/)
   t.end()
+})
+
+t.test('a release contains no Node that crashes on brainpool certificates', async t => {
+  for (const version of ['v24.16.0', 'v24.22.2', 'v26.10.0']) await t.rejects(refuseCrashingNode(version), /Use Node 24\.22\.3/, version)
+  for (const version of ['v22.22.3', 'v24.22.3', 'v24.23.0']) await t.resolves(refuseCrashingNode(version), version)
 })

@@ -8,6 +8,7 @@ import { hostPort } from '../../lib/net/address.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { parseSpiffeId } from '../../mesh/names/spiffe.ts'
 import { dial, type ServerAddress } from '../client/link/dial.ts'
+import { peerLeaf } from '../../lib/tls/peer-leaf.ts'
 
 /** The timeout is short, because servers that start together cannot answer each other yet. */
 const askMs = 3000
@@ -30,7 +31,7 @@ export async function refuseOtherDatacenter(named: readonly ServerAddress[], dat
 /** Reads a server's datacenter from its certificate. Nothing is sent to the server, so it need not be trusted. */
 async function datacenterAt(address: ServerAddress, over: AbortSignal): Promise<string | undefined> {
   const socket = await dial(address, { ca: undefined, serverName: 'server', problemOf: () => undefined }, undefined, over)
-  const names = (socket.getPeerCertificate().subjectaltname ?? '').split(', ')
+  const names = (peerLeaf(socket)?.subjectAltName ?? '').split(', ')
   socket.destroy()
   const server = names
     .flatMap(name => (name.startsWith('URI:') ? (parseSpiffeId(name.slice(4)) ?? []) : []))

@@ -10,6 +10,7 @@ import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { guestLimits, isUriName, type Guest, type GuestCaller } from '../../mesh/peering/guest.ts'
 import type { GuestCertificate } from '../../wire/guests.ts'
+import { keyOf } from '../../lib/tls/certificate-key.ts'
 
 const clientAuth = '1.3.6.1.5.5.7.3.2'
 const minRsaBits = 2048
@@ -93,8 +94,9 @@ function parse(text: string, what: string): X509Certificate[] {
     if (block.length > guestLimits.certificateBytes) throw refused(`${what} is longer than ${guestLimits.certificateBytes} bytes`)
     try {
       const certificate = new X509Certificate(block)
-      // These throw for an unknown key type and an invalid date.
-      void [certificate.publicKey, new Date(certificate.validFrom).toISOString(), new Date(certificate.validTo).toISOString()]
+      if (keyOf(certificate) === undefined) throw new Error('invalid key')
+      // These throw for an invalid date.
+      void [new Date(certificate.validFrom).toISOString(), new Date(certificate.validTo).toISOString()]
       return certificate
     } catch {
       throw refused(`${what} is damaged, or has a key of an unsupported type; ask the partner to send it again`)

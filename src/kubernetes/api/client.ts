@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import { abortAfter } from '../../lib/time/abort.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { readLimited } from '../../lib/net/read-limited.ts'
+import { trustOnly } from '../../lib/tls/tls-trust.ts'
 
 const timeoutMs = 20_000
 const maxRetryAfterSeconds = 120
@@ -68,7 +69,7 @@ export class KubeClient {
     const headers = { authorization: `Bearer ${read('token')}`, 'content-type': `application/${format}`, 'user-agent': 'isthmus' }
     // A watch uses no pooled connection. It often starts because the previous watch's API server is shutting down.
     const agent = watchMs === undefined && this.#agent
-    const options = { method, headers, ca: read('ca.crt'), agent, signal: abortAfter(this.signal, watchMs ?? timeoutMs) }
+    const options = { method, headers, ...trustOnly(read('ca.crt')), agent, signal: abortAfter(this.signal, watchMs ?? timeoutMs) }
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       request(this.#url + path, options, resolve)
         .on('error', error => reject(new ApiError(0, messageOf(error))))

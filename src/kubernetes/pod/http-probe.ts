@@ -9,6 +9,7 @@ import { connect as connectTls } from 'node:tls'
 import { hostPort } from '../../lib/net/address.ts'
 import { probeKeyHeader } from '../conventions.ts'
 import type { AppProbe } from './pod-config.ts'
+import { trustOnly } from '../../lib/tls/tls-trust.ts'
 
 const maxRedirects = 10
 const maxHeadLength = 1024 * 1024
@@ -32,7 +33,7 @@ export async function probeHttp(
   for (let hops = 0; hops <= maxRedirects; hops += 1) {
     const isTls = url.protocol === 'https:'
     const to = { host, port: Number(url.port || (isTls ? 443 : 80)) }
-    const connection = addAbortSignal(signal, isTls ? connectTls({ ...to, rejectUnauthorized: false }) : connect(to))
+    const connection = addAbortSignal(signal, isTls ? connectTls({ ...to, ...trustOnly([]), rejectUnauthorized: false }) : connect(to))
     const head = `GET ${url.pathname}${url.search} HTTP/1.1\r\nHost: ${ownHost ?? url.host}\r\n${headers.join('')}Connection: close\r\n\r\n`
     connection.write(head, 'latin1')
     const { status, location } = await readHead(connection)

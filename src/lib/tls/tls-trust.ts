@@ -7,6 +7,7 @@ import { isIP } from 'node:net'
 import { delimiter, join } from 'node:path'
 import type { ConnectionOptions, SecureContext, SecureContextOptions, Server } from 'node:tls'
 import { nodeTls } from '../node-on-demand.ts'
+import { guardPeerCertificates } from './peer-leaf.ts'
 import { certificateBlocks } from './pem.ts'
 
 type Pem = string | Buffer
@@ -28,8 +29,12 @@ let bundleTimeMs: number | undefined
 /** Cached contexts with the system roots, by client certificate and key. Creating one takes about 30 ms. */
 const systemContexts = new Map<string, SecureContext>()
 
-/** Returns options that trust only `anchors`. `ca` is always a list, because Node replaces an empty string by its own roots. */
+/**
+ * Returns options that trust only `anchors`. `ca` is always a list, because Node replaces an empty string by its own roots. Every TLS client
+ * must get its trust from here, which also protects it from certificates that crash Node.
+ */
 export function trustOnly(anchors: Pem | readonly Pem[]): SecureContextOptions {
+  guardPeerCertificates()
   return { ca: [anchors].flat(), allowPartialTrustChain: true }
 }
 

@@ -2,8 +2,10 @@
 import { generateKeyPairSync, X509Certificate } from 'node:crypto'
 import t from 'tap'
 import { checkedGuest } from '../../../src/agent/peering/guest-certificates.ts'
+import { decode, encode, membersOf, pem, sequence } from '../../../src/lib/tls/der.ts'
 import { certificateBlocks } from '../../../src/lib/tls/pem.ts'
 import { guestInstructions } from '../../../src/wire/guest-instructions.ts'
+import { infinityKey } from '../../support/infinity-key.ts'
 import { issue } from '../../support/partner-pki.ts'
 
 const guestOf = (text: string) => ({ cas: [], callers: [{ name: 'billing', certificates: [text], subjectAltNames: [] }] })
@@ -26,6 +28,12 @@ t.test('a key that cannot connect is refused', async t => {
   const unusual = new X509Certificate(withKey({ namedCurve: 'secp256k1' })).toString()
   t.throws(() => pinned(unusual), /the curve secp256k1/)
   t.doesNotThrow(() => checkedGuest(guestOf(unusual), guestOf(unusual), Date.now()), 'a stored one blocks no other change')
+})
+
+t.test('a key at infinity is refused, instead of aborting the agent', async t => {
+  const [signed, ...signature] = membersOf(decode(new X509Certificate(root.cert).raw), 'sequence')!
+  const atInfinity = sequence(...membersOf(signed, 'sequence')!.with(6, decode(infinityKey)!))
+  t.throws(() => pinned(pem('CERTIFICATE', encode(sequence(atInfinity, ...signature)))), /is damaged/)
 })
 
 t.test('the instructions give an intermediate anchor in a form that every client trusts', async t => {

@@ -22,6 +22,7 @@ import { passingDespite, pathResults } from './peer-paths.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller, nameKey } from '../../../mesh/names/service-name.ts'
 import { kindOf, peerOutages } from '../../../mesh/records/problem-kinds.ts'
+import { crashesOnCurves, nodeToInstall } from '../../../lib/tls/crashing-nodes.ts'
 
 const peersAtOnce = 4
 
@@ -50,6 +51,7 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
       ...partly,
       ...(summary.isCauses ? [] : [warning(earlierServerNote, 'upgrade it; on a host of "isthmus up", repeat that command')]),
       ...(await agentWarnings(client)),
+      ...(await checkNode(client)),
       ...local.problems.map(({ Severity, Text, Advice }) => (Severity === 'critical' ? failed : warning)(Text, Advice)),
       ...causes.take('agent'),
     ],
@@ -106,6 +108,20 @@ function orElse(results: Result[], text: string): Result[] {
 async function agentWarnings(client: AgentClient): Promise<Result[]> {
   const problems = await client.json<AgentProblem[]>('GET', agentProblemsPath).catch(() => [])
   return problems.map(each => warning(each.Text, adviceOf(each)))
+}
+
+/** Printed as ok, because isthmus avoids the crash, and a warning would fail `--strict`. */
+async function checkNode(client: AgentClient): Promise<Result[]> {
+  type Self = { Stats?: { runtime?: { version?: string } } } | undefined
+  const self = await client.json<Self>('GET', '/v1/agent/self').catch(() => undefined)
+  const versions = { 'the agent': self?.Stats?.runtime?.version?.replace('node ', '') ?? '', 'this command': process.version }
+  const [who, version] = Object.entries(versions).find(([, each]) => crashesOnCurves(each)) ?? []
+  if (who === undefined) return []
+  return [
+    ok(
+      `${who} runs Node ${version}, which needs a built-in workaround for its crash on brainpool certificates\nfor the fix, install ${nodeToInstall}`,
+    ),
+  ]
 }
 
 /**

@@ -9,6 +9,7 @@ import { dialTcp } from '../../../lib/dial/connect.ts'
 import { hostPort } from '../../../lib/net/address.ts'
 import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
 import { isHttp2, isHttpLike } from '../../../mesh/config/protocol.ts'
+import { trustOnly } from '../../../lib/tls/tls-trust.ts'
 
 /**
  * Opens an mTLS connection as the service `source`, for which the token needs `service:write`. Returns undefined if no endpoint is healthy,
@@ -32,7 +33,7 @@ export async function connectAs(
     socket: dialed.stream,
     cert,
     key,
-    ca: target.rootPems,
+    ...trustOnly(target.rootPems),
     servername: target.sni,
     ...(isHttpLike(protocol) && { ALPNProtocols: [isHttp2(protocol) ? 'h2' : 'http/1.1'] }),
     checkServerIdentity: (_, { subjectaltname = '' }) =>

@@ -20,7 +20,7 @@ import {
 import { ownConfiguration, readConfiguration, readSettings, type GivenConfiguration } from './configuration.ts'
 import { checkRoot, clusterIdOf, isActive, readImportedRoot } from './imported-root.ts'
 import { issuerSource } from './issuer-sources.ts'
-import { checkByHandshake, signingRootOf } from './issuer.ts'
+import { checkByHandshake, renewalWarning, signingRootOf } from './issuer.ts'
 import { newRoot, type SigningRoot } from './root.ts'
 
 export interface FirstRootOptions {
@@ -98,6 +98,8 @@ async function configuredRoot(
   if (!source) return newRoot({ clusterId, serial, settings, nowMs, own })
   const signing = signingRootOf(await source.fetch({ trustDomain, settings }), clusterId)
   await checkByHandshake(signing, options.datacenter)
+  const warning = renewalWarning(signing.root)
+  if (warning) options.logger.warn(warning)
   return signing
 }
 

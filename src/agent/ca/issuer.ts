@@ -9,6 +9,7 @@ import { duplexPair } from 'node:stream'
 import { connect, createServer, type TLSSocket } from 'node:tls'
 import { messageOf } from '../../lib/errors.ts'
 import { isIssuedBy } from '../../lib/tls/certificate-chain.ts'
+import { renewalCaveat } from '../../lib/tls/path-restrictions.ts'
 import { certificateBlocks, joinedPems } from '../../lib/tls/pem.ts'
 import { trustIntermediates, trustOnly } from '../../lib/tls/tls-trust.ts'
 import { peeringServerName } from '../../mesh/names/sni.ts'
@@ -74,6 +75,15 @@ export function whyAnchorIsWide({ rootCert, issuerChain }: SigningRoot['root']):
   const anchor = new X509Certificate(rootCert)
   if (!isIssuedBy(new X509Certificate(issuerChain[0]), anchor)) return 'indirect'
   return isIssuedBy(anchor, anchor) ? 'root' : undefined
+}
+
+/** Returns a warning if partners would refuse this root's renewed leaves on open connections. */
+export function renewalWarning({ rootCert, issuerChain = [] }: SigningRoot['root']): string | undefined {
+  const anchor = new X509Certificate(rootCert)
+  const issuers = issuerChain.map(each => new X509Certificate(each))
+  const last = issuers.findIndex(each => isIssuedBy(each, anchor))
+  const caveat = renewalCaveat([...issuers.slice(0, last + 1), anchor])
+  return caveat && `Open connections close when their certificate expires, instead of renewing it, ${caveat}.`
 }
 
 /** Why a party that trusts only `anchor` would refuse the leaves of this root, as a client or as a server. Undefined if it accepts them. */

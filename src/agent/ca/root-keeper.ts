@@ -32,7 +32,7 @@ import type { FirstRootOptions } from './first-root.ts'
 import { checkRoot, isActive, isSamePem, readImportedRoot, type ImportedRoot } from './imported-root.ts'
 import { IssuerRenewal, signerLifeMs } from './issuer-renewal.ts'
 import { issuerSource } from './issuer-sources.ts'
-import { signingRootOf, type IssuerSource } from './issuer.ts'
+import { renewalWarning, signingRootOf, type IssuerSource } from './issuer.ts'
 import { activation, cancelStaging, changeRoot, dropRoots } from './root-changes.ts'
 import { pruneRoots } from './root-pruning.ts'
 import { RootRenewal, rootRenewalMs } from './root-renewal.ts'
@@ -207,10 +207,13 @@ export class RootKeeper {
     return newRoot({ clusterId, serial: (await this.serials.take()).serial, settings, nowMs, own })
   }
 
-  #changeRoot(state: CaState, next: SigningRoot, isForeign: boolean, isForced = false): Promise<Op[]> {
+  async #changeRoot(state: CaState, next: SigningRoot, isForeign: boolean, isForced = false): Promise<Op[]> {
     // The cross-certificate lasts no longer than needed, because every handshake carries it.
     const crossSignsUntilMs = isForced ? undefined : this.#options.clock.nowMs() + absenceLimitMs
-    return changeRoot(state, { next, isForeign, crossSignsUntilMs }, { ...this.#options, serials: this.serials })
+    const ops = await changeRoot(state, { next, isForeign, crossSignsUntilMs }, { ...this.#options, serials: this.serials })
+    const warning = isForeign && renewalWarning(next.root)
+    if (warning) this.#options.logger.warn(warning)
+    return ops
   }
 
   // ---- the company's CA

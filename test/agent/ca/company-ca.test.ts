@@ -239,3 +239,16 @@ void t.test('the self-issued form of an anchor verifies what the anchor does, an
     t.equal(selfIssued(text), text)
   t.end()
 })
+
+void t.test('the import of a CA warns if open connections cannot follow all of its changes', { skip }, async t => {
+  const { dir, open, corp } = await scene(t)
+  const warnings: unknown[] = []
+  const logger = Object.assign(Object.create(silentLogger()), { warn: (text: unknown) => warnings.push(text) })
+  const ca = await open({ logger })
+  await ca.setConfiguration(supplied(companyCa(dir, 'plain', { parent: corp, extensions: [uri] })))
+  t.notMatch(String(warnings), 'Open connections', 'not for a CA without constraints')
+  await ca.setConfiguration(
+    supplied(companyCa(dir, 'narrow', { parent: corp, extensions: [uri, 'nameConstraints=excluded;DNS:corp.example'] })),
+  )
+  t.match(String(warnings), /Open connections close .* name constraints/)
+})

@@ -10,6 +10,7 @@ import {
   type KeyReplacement,
   replaceKeysPath,
 } from '../../../../wire/ca-api.ts'
+import { renewalWarning } from '../../../ca/issuer.ts'
 import { isDialer } from '../../../peering/peer-streams.ts'
 import { absentParties, reportRoots, partitionsOf } from '../../access/roots.ts'
 import { permission, permissions } from '../../needs.ts'
@@ -28,7 +29,11 @@ export async function withRootReport(call: ServerCall, change: () => Promise<voi
   const inUse = () => String(agent.ca.roots().value.roots.flatMap(({ id, active, isStaged }) => (active || isStaged ? id : [])))
   const before = inUse()
   await change()
-  return inUse() === before ? undefined : reportRoots(agent, false, Date.now(), call.signal)
+  if (inUse() === before) return undefined
+  const report = await reportRoots(agent, false, Date.now(), call.signal)
+  const { roots } = agent.ca.roots().value
+  const Text = renewalWarning(roots.find(root => root.isStaged) ?? roots.find(root => root.active)!)
+  return Text ? { ...report, Notes: [...(report.Notes ?? []), { Text, Advice: 'Make sure that the apps reconnect.' }] } : report
 }
 
 function reply({ agent }: ServerCall, change: Partial<KeyReplacement>): Reply {

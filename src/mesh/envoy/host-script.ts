@@ -2,7 +2,14 @@
  * Lua filters with which an Envoy rewrites a request's Host, by the rules of match/host-rewrite.ts. They must come after the authorization
  * filters.
  */
-import { foreignHost, requestUrlHeaders, responseUrlHeaders } from '../match/host-rewrite.ts'
+import {
+  foreignHost,
+  pageHeaders,
+  requestListHeaders,
+  requestUrlHeaders,
+  responseListHeaders,
+  responseUrlHeaders,
+} from '../match/host-rewrite.ts'
 import { extension, typed, type Json } from './forms.ts'
 
 const list = (names: readonly string[]) => `ipairs({ '${names.join("', '")}' })`
@@ -44,10 +51,28 @@ local host = '${host}'
 
 local function moved(url, from, to)
   local scheme, authority, rest = url:match('^(%a*:?)//([^/?#]+)(.*)$')
-  local default_port = scheme and ({ [''] = ':80$', ['http:'] = ':80$', ['https:'] = ':443$' })[scheme:lower()]
+  local default_port = scheme and ({ [''] = ':80$', ['http:'] = ':80$', ['https:'] = ':443$', ['ws:'] = ':80$', ['wss:'] = ':443$' })[scheme:lower()]
   if default_port and authority:lower():gsub(default_port, '') == from:lower():gsub(default_port, '') then
     return scheme .. '//' .. to .. rest
   end
+end
+
+local function moved_in_list(text, from, to)
+  return (text:gsub('()(%a*:?//[%w_.:%[%]-]+)()', function(start, url, stop)
+    local before = ' ' .. text:sub(math.max(start - 5, 1), start - 1):lower()
+    local is_start = before:find('[%s<"\\',;]$') or before:find('[%s;,]url=$')
+    return is_start and not text:find('^[^%s/?#>"\\',;]', stop) and moved(url, from, to) or nil
+  end))
+end
+
+local function edit(headers, name, change)
+  if not headers:get(name) then return end
+  local values = {}
+  for key, value in pairs(headers) do
+    if key == name then values[#values + 1] = change(value) or value end
+  end
+  headers:remove(name)
+  for _, value in ipairs(values) do headers:add(name, value) end
 end
 
 local function covers(domain, authority)
@@ -65,29 +90,22 @@ function envoy_on_request(request)
   local asked = headers:get(':authority') or ''
   request:streamInfo():dynamicMetadata():set('isthmus.host', 'asked', asked)
   ${replacement}
-  for _, name in ${list(requestUrlHeaders)} do
-    local url = headers:get(name)
-    local changed = url and (moved(url, asked, host) or moved(url, host, '${foreignHost}'))
-    if changed then headers:replace(name, changed) end
+  for _, name in ${list(pageHeaders)} do
+    edit(headers, name, function(url) return moved(url, asked, host) or moved(url, host, '${foreignHost}') end)
   end
+  for _, name in ${list(requestUrlHeaders)} do edit(headers, name, function(url) return moved(url, asked, host) end) end
+  for _, name in ${list(requestListHeaders)} do edit(headers, name, function(text) return moved_in_list(text, asked, host) end) end
   if (headers:get('x-forwarded-host') or ''):lower() == asked:lower() then headers:replace('x-forwarded-host', host) end
   if headers:get('x-forwarded-port') == (asked:match(':(%d+)$') or '443') then headers:remove('x-forwarded-port') end
 end
 
 function envoy_on_response(response)
   local headers, noted = response:headers(), response:streamInfo():dynamicMetadata():get('isthmus.host')
-  for _, name in ${list(responseUrlHeaders)} do
-    local url = noted and headers:get(name)
-    local changed = url and moved(url, host, noted.asked)
-    if changed then headers:replace(name, changed) end
-  end
   if not noted then return end
-  local cookies = {}
-  for name, value in pairs(headers) do
-    if name == 'set-cookie' then cookies[#cookies + 1] = for_caller(value, noted.asked) end
-  end
-  headers:remove('set-cookie')
-  for _, cookie in ipairs(cookies) do headers:add('set-cookie', cookie) end
+  local asked = noted.asked
+  for _, name in ${list(responseUrlHeaders)} do edit(headers, name, function(url) return moved(url, host, asked) end) end
+  for _, name in ${list(responseListHeaders)} do edit(headers, name, function(text) return moved_in_list(text, host, asked) end) end
+  edit(headers, 'set-cookie', function(cookie) return for_caller(cookie, asked) end)
 end
 `
 }

@@ -16,10 +16,35 @@ export const hostHeaderMeta = 'isthmus-host-header'
 export const derivedHostMeta = 'isthmus-derived-host'
 export const neverDerived = '-'
 export const foreignHost = 'cross-origin.invalid'
-export const requestUrlHeaders = ['origin', 'referer'] as const
-export const responseUrlHeaders = ['location', 'content-location'] as const
+/** These name the page that has sent a request. */
+export const pageHeaders = ['origin', 'referer'] as const
+/** These hold one URL, which may contain the URLs of others in its query. */
+export const requestUrlHeaders = ['destination', 'content-location', 'ping-from', 'ping-to'] as const
+export const responseUrlHeaders = ['location', 'content-location', 'content-base', 'access-control-allow-origin', 'sourcemap'] as const
+/** These hold URLs among other text, and may be repeated. */
+export const requestListHeaders = ['if', 'link'] as const
+export const responseListHeaders = [
+  'link',
+  'link-template',
+  'refresh',
+  'www-authenticate',
+  'content-security-policy',
+  'content-security-policy-report-only',
+  'permissions-policy',
+  'timing-allow-origin',
+  'reporting-endpoints',
+  'report-to',
+] as const
+/** Matches the start of a URL in such a header, but not in the query of another URL. */
+const listedUrl = /(?<=^|[\s<"',;]|[\s;,]url=)(?:https?:|wss?:)?\/\/[\w.:[\]-]+(?![^\s/?#>"',;])/gi
+
+const ofRequests = { single: [...pageHeaders, ...requestUrlHeaders], lists: requestListHeaders }
+const ofResponses = { single: responseUrlHeaders, lists: responseListHeaders }
+const ofWebDav = { single: ['destination'], lists: ['if'] }
 
 interface Head {
+  /** Lower-case names and their values, in turn. */
+  readonly headers: readonly string[]
   get(name: string): string | undefined
   remove(name: string): void
   append(name: string, value: string): void
@@ -46,11 +71,8 @@ export function rewriteHost(head: AddressedHead, host: string): string {
   const asked = head.authority ?? head.get('host') ?? ''
   if (head.authority === undefined) replace(head, 'host', (head.host = host))
   else head.authority = host
-  for (const name of requestUrlHeaders) {
-    const url = head.get(name)
-    const next = url && (moved(url, asked, host) ?? moved(url, host, foreignHost))
-    if (next) replace(head, name, next)
-  }
+  editUrls(head, { single: pageHeaders, lists: [] }, url => moved(url, asked, host) ?? moved(url, host, foreignHost))
+  editUrls(head, { single: requestUrlHeaders, lists: requestListHeaders }, url => moved(url, asked, host))
   if (head.get('x-forwarded-host')?.toLowerCase() === asked.toLowerCase()) replace(head, 'x-forwarded-host', host)
   // An app would join the original port to the new host, and `restoreHost` would not recognize that URL.
   if (head.get('x-forwarded-port') === (/:(\d+)$/.exec(asked)?.[1] ?? '443')) head.remove('x-forwarded-port')
@@ -63,16 +85,12 @@ export function removeForwardedHosts(head: Head): void {
 }
 
 /**
- * Rewrites the redirects and cookies that name the app's own host, so that they apply to the host which the client requested. `isForeign`:
+ * Rewrites the URLs and cookies that name the app's own host, so that they apply to the host which the client requested. `isForeign`:
  * the client belongs to a partner.
  */
 export function restoreHost(response: CookieHead, host: string, asked: string, isForeign = false): void {
   restoreCookieDomains(response, host, asked, isForeign)
-  for (const name of responseUrlHeaders) {
-    const url = response.get(name)
-    const next = url && moved(url, host, asked)
-    if (next) replace(response, name, next)
-  }
+  editUrls(response, ofResponses, url => moved(url, host, asked))
 }
 
 /**
@@ -84,20 +102,44 @@ export function upgradeScheme(head: AddressedHead): boolean {
   const usesHttps = /^https\b/i.test(head.get('x-forwarded-proto') ?? '') || /^[^,]*\bproto="?https\b/i.test(head.get('forwarded') ?? '')
   if (head.get('x-forwarded-proto') !== 'https') replace(head, 'x-forwarded-proto', 'https')
   if (usesHttps) return false
-  replaceScheme(head, requestUrlHeaders, head.authority ?? head.get('host') ?? '', 'https:')
+  replaceScheme(head, ofRequests, head.authority ?? head.get('host') ?? '', true)
   return true
 }
 
-/** Undoes `upgradeScheme` in cookies, and in a redirect to the host that the client requested. */
+/** Undoes `upgradeScheme` in cookies, and in the URLs of the host that the client requested. */
 export function restoreScheme(response: CookieHead, asked: string): void {
   removeSecureFlags(response)
-  replaceScheme(response, responseUrlHeaders, asked, 'http:')
+  replaceScheme(response, ofResponses, asked, false)
 }
 
-function replaceScheme(head: Head, names: readonly string[], host: string, scheme: string): void {
-  for (const name of names) {
-    const url = moved(head.get(name) ?? '', host, host)
-    if (url) replace(head, name, url.replace(/^https?:/i, scheme))
+/** For an app without TLS whose caller uses HTTPS, as a guest does: WebDAV servers refuse a destination with another scheme than theirs. */
+export function downgradeDestination(head: AddressedHead): void {
+  replaceScheme(head, ofWebDav, head.authority ?? head.get('host') ?? '', false)
+}
+
+interface UrlHeaders {
+  single: readonly string[]
+  lists: readonly string[]
+}
+
+function replaceScheme(head: Head, names: UrlHeaders, host: string, isSecure: boolean): void {
+  editUrls(head, names, url => moved(url, host, host)?.replace(/^(http|ws)s?:/i, isSecure ? '$1s:' : '$1:'))
+}
+
+/** `edit` returns undefined to keep a URL. Of a URL in a list, it gets only the scheme and the authority. */
+function editUrls(head: Head, { single, lists }: UrlHeaders, edit: (url: string) => string | undefined): void {
+  for (const name of single) {
+    const url = head.get(name)
+    const next = url && edit(url)
+    if (next && next !== url) replace(head, name, next)
+  }
+  for (const name of lists) {
+    if (head.get(name) === undefined) continue
+    const values = head.headers.filter((_, at, all) => at % 2 === 1 && all[at - 1] === name)
+    const edited = values.map(value => value.replace(listedUrl, url => edit(url) ?? url))
+    if (edited.every((value, at) => value === values[at])) continue
+    head.remove(name)
+    for (const value of edited) head.append(name, value)
   }
 }
 
@@ -108,8 +150,8 @@ function replace(head: Head, name: string, value: string): void {
 
 /** Replaces the host `from` in a URL by `to`. Returns undefined if the URL has another host. */
 function moved(url: string, from: string, to: string): string | undefined {
-  const [, scheme = '', authority, rest] = /^(https?:)?\/\/([^/?#]*)(.*)$/is.exec(url) ?? []
-  const defaultPort = scheme.length === 'https:'.length ? /:443$/ : /:80$/
+  const [, scheme = '', authority, rest] = /^(https?:|wss?:)?\/\/([^/?#]*)(.*)$/is.exec(url) ?? []
+  const defaultPort = /s:$/i.test(scheme) ? /:443$/ : /:80$/
   const plain = (host: string) => host.toLowerCase().replace(defaultPort, '')
   return authority && plain(authority) === plain(from) ? `${scheme}//${to}${rest}` : undefined
 }

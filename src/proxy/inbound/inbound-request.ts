@@ -20,7 +20,14 @@ import { appTimeoutCause, reportUnanswered, type AppDialer } from './app-dialer.
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
 import type { InboundMeter } from './inbound-meter.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
-import { restoreHost, rewriteHost, restoreScheme, upgradeScheme, removeForwardedHosts } from '../../mesh/match/host-rewrite.ts'
+import {
+  downgradeDestination,
+  restoreHost,
+  rewriteHost,
+  restoreScheme,
+  upgradeScheme,
+  removeForwardedHosts,
+} from '../../mesh/match/host-rewrite.ts'
 
 export interface InboundRequestOptions<Pool> {
   authorizer: InboundAuthorizer
@@ -80,6 +87,9 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     if (self.app?.tls !== undefined) {
       this.head = asSent(this.head)
       if (upgradeScheme(head)) this.plaintextHost = head.get('host')
+    } else if (self.isManaged && (head.method === 'MOVE' || head.method === 'COPY')) {
+      this.head = asSent(this.head)
+      downgradeDestination(head)
     }
     if (self.hostHeader !== undefined) {
       this.head = asSent(this.head)

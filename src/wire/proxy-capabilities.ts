@@ -24,6 +24,7 @@ const declarable = [
   'revoked-certificates',
   'managed-apps',
   'pinned-apps',
+  'request-overrides',
   'queries',
   'cached-plan',
 ] as const

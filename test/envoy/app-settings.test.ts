@@ -3,10 +3,13 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
+import { headersAt, requestHeaders, responseHeaders } from '../mesh/match/url-headers.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
 import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
+
+const listed = responseHeaders.filter(([name]) => name !== 'location')
 
 for (const isEnvoy of [false, true]) {
   await t.test(isEnvoy ? 'Envoys' : 'sidecars of isthmus', { skip: isEnvoy && skip }, async t => {
@@ -15,6 +18,9 @@ for (const isEnvoy of [false, true]) {
     const app = createServer(({ headers, socket }, response) => {
       response.setHeader('location', headers['x-redirect'] ?? '/')
       response.setHeader('set-cookie', String(headers['x-cookies'] ?? 'a=1').split('|'))
+      if (headers['x-own'])
+        for (const [name, value] of headersAt(listed, String(headers['x-own']), String(headers['x-own'])))
+          response.appendHeader(name, value)
       response.end(JSON.stringify({ ...headers, from: socket.remoteAddress }))
     })
     await once(app.listen(0, '127.0.0.1').unref(), 'listening')
@@ -49,6 +55,11 @@ for (const isEnvoy of [false, true]) {
       t.match((await call(exposed, '/health')).json, { from: '127.0.0.6' }, 'also on an exposed path')
     })
 
+    await t.test('no header leads from an exposed path to another', async t => {
+      const headers = { 'x-original-url': '/admin', script_name: '/admin' }
+      t.notMatch((await call(exposed, '/health', { headers })).text, '/admin')
+    })
+
     const translates = (own: string) => async (t: Test) => {
       const same = await seen({ origin: 'http://API.example:80', referer: 'http://api.example/form?a=b' })
       t.match(same, { origin: `http://${own}`, referer: `http://${own}/form?a=b` }, 'a same-origin request stays one')
@@ -69,6 +80,9 @@ for (const isEnvoy of [false, true]) {
       )
       t.equal((await send({ 'x-redirect': `http://${own}/next` })).headers['location'], 'http://api.example/next')
       t.equal((await send({ 'x-redirect': 'https://login.example/' })).headers['location'], 'https://login.example/')
+      const urls = await send({ ...Object.fromEntries(headersAt(requestHeaders, 'api.example', own)), 'x-own': own })
+      for (const [name, value] of headersAt(requestHeaders, own, own)) t.equal((urls.json as Record<string, string>)[name], value, name)
+      for (const [name, value] of headersAt(listed, 'api.example', own)) t.match(urls.headers[name], value, name)
       const cookies = `own=1; Domain=${own.split(':')[0]}; Path=/|shared=2; Domain=api.example|other=3; Domain=login.example`
       t.same(
         (await send({ 'x-cookies': cookies })).headers['set-cookie'],

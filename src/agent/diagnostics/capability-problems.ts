@@ -2,11 +2,12 @@
 import type { Authorizer } from '../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../mesh/acl/entry-permissions.ts'
 import { allowedOrigins, registeredUrl } from '../../mesh/catalog/managed-service.ts'
-import { customLogNote, hasCustomLog } from '../../mesh/config/envoy-limits.ts'
+import { customLogNote, envoyOverridesNote, hasCustomLog } from '../../mesh/config/envoy-limits.ts'
 import { limitOfPeer, type Quota } from '../../mesh/config/quotas.ts'
 import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../mesh/catalog/source-address.ts'
 import { hostHeaderOf } from '../../mesh/match/host-rewrite.ts'
 import { importedHosts } from '../../mesh/authorization/imports.ts'
+import { limitedBy } from '../../mesh/authorization/permission.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { consumersIn } from '../../mesh/routing/exported.ts'
 import type { NodeService } from '../../mesh/catalog/service.ts'
@@ -64,6 +65,7 @@ const rules: Rule[] = [
     return host && `it serves no DNS, so imported hosts such as ${host} are not enforced, and its app resolves them outside the mesh`
   }),
   { affects: lacks('request-normalization'), find: skippedNormalization },
+  { affects: lacks('request-overrides'), find: skippedOverrides },
   { affects: lacks('app-settings'), find: skippedSourceAddress },
   { affects: lacks('app-settings'), find: skippedHostHeader },
   { affects: lacks('imported-hosts'), find: skippedHosts, isOnce: true },
@@ -119,6 +121,20 @@ function skippedNormalization({ service, kind, proxy }: NodeService, tables: Tab
     kind === 'terminating-gateway' || (kind === 'connect-proxy' && isHttpLike(tables.protocol(proxy.destinationServiceName ?? '').value))
   if (!hasRequests || !tables.configEntry('mesh', 'mesh').value?.http?.incoming?.requestNormalization) return undefined
   return outdated('mesh/mesh', `earlier releases ignore RequestNormalization, and an instance of ${service} or its client agent runs one`)
+}
+
+function skippedOverrides(proxy: NodeService, tables: Tables, by: Authorizer, { capabilities }: ServingProxy): Found | undefined {
+  const service = servicesOf(proxy, tables).find(
+    each =>
+      by.allows('intention', 'read', each) &&
+      isHttpLike(tables.protocol(each).value) &&
+      entriesTo(tables, each).value.some(entry => entry.sources.some(source => limitedBy(source.permissions))),
+  )
+  if (service === undefined) return undefined
+  const [cause, advice] = capabilities.has('envoy')
+    ? [envoyOverridesNote, 'If the app obeys such headers, use a proxy of isthmus.']
+    : [`${earlier(proxy)}, which ignores headers that replace them, such as Destination`, 'Upgrade and restart both.']
+  return { kind: 'not-enforced', text: `The intentions of ${service} limit paths or methods, but ${cause}.`, advice }
 }
 
 function sourceAddressIn(tables: Tables, sidecar: NodeService): string | undefined {

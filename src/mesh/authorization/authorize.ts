@@ -14,7 +14,8 @@ import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenRead
 import { judgePath } from '../match/path.ts'
 import { defaultPartition, partitionOf } from '../names/partition-name.ts'
 import { decidingSource, nameKey, type NamedSource } from '../names/service-name.ts'
-import { Permissions, unmatched, unproven, type PermissionMatch } from './permission.ts'
+import { otherReadings, type Limited, type Reading } from '../match/overrides.ts'
+import { limitedBy, Permissions, unmatched, unproven, type PermissionMatch } from './permission.ts'
 import type { HttpFacts } from '../match/http-facts.ts'
 import { parseSpiffeId, realmOf, type Identity } from '../names/spiffe.ts'
 
@@ -111,6 +112,8 @@ export interface RuleView {
   unmet: string | undefined
   /** The result of matching each L7 permission; empty if there are no permissions, or if the path is malformed. */
   permissions: PermissionMatch[]
+  /** Set if the request is allowed as sent, but not as its app may understand it. It has no `reading` if an override is ambiguous. */
+  override?: { reading?: Reading } | undefined
 }
 
 type Source = Intentions['sources'][number]
@@ -120,6 +123,8 @@ interface Rule {
   name: string
   source: Source | undefined
   permissions: Permissions | undefined
+  /** Set if the permissions limit paths or methods. */
+  limited: Limited | undefined
   /** The decision if the source has no L7 permissions, or if none of them matches. */
   decision: Decision
   /** Decision for a connection without a request, to which permissions cannot be applied. */
@@ -313,6 +318,7 @@ function plainRule(decision: Decision, name = '', requires?: JwtRequirement, unp
     name,
     source: undefined,
     permissions: undefined,
+    limited: undefined,
     decision,
     connection,
     malformed,
@@ -348,6 +354,7 @@ function compileSource(source: Source, fallback: Decision, httpLike: boolean): R
     name: rule,
     source,
     permissions,
+    limited: limitedBy(source.permissions),
     decision: fallback,
     connection: denied,
     malformed: { allow: false, reason: 'intention', rule, malformed: true },
@@ -394,12 +401,15 @@ class CompiledAuthorizer implements Authorizer {
   }
 
   explain(principal: Principal, request: HttpFacts, tokens?: TokenExplainer): RuleView {
-    const { name, requires, permissions } = this.#ruleOf(principal)
+    const rule = this.#ruleOf(principal)
+    const { name, requires, permissions } = rule
     const path = judgePath(request.path)
+    const override = rule.limited && decideAsSent(rule, request, tokens).allow && refusedOverride(rule, request, tokens)
     return {
       rule: name,
       unmet: requires && unmetRequirement(requires, tokens),
       permissions: (path && permissions?.explain(request, path, tokens)) ?? [],
+      ...(override && { override }),
     }
   }
 
@@ -471,6 +481,27 @@ export function isOwnGateway({ identity, peer, partition }: Principal): boolean 
 }
 
 function decide(rule: Rule, request: HttpFacts | undefined, tokens: TokenReader | undefined): Decision {
+  const decision = decideAsSent(rule, request, tokens)
+  if (rule.limited === undefined || request === undefined || !decision.allow) return decision
+  return refusedOverride(rule, request, tokens)?.decision ?? decision
+}
+
+/** Authorizes each other way in which the app may understand the request, and returns the first that is denied. */
+function refusedOverride(rule: Rule, request: HttpFacts, tokens?: TokenReader): { decision: Decision; reading?: Reading } | undefined {
+  const readings = otherReadings(request, rule.limited!)
+  // The decision for a connection is the source's plain denial, which respects audit mode.
+  if (readings === undefined) return { decision: rule.connection }
+  for (const reading of readings) {
+    const { headers, authority } = request
+    const facts = { method: reading.method, path: reading.path, headers, ...(authority !== undefined && { authority }) }
+    const decision = decideAsSent(rule, facts, tokens)
+    if (decision.malformed) return { decision: rule.connection }
+    if (!decision.allow || decision.audited) return { decision, reading }
+  }
+  return undefined
+}
+
+function decideAsSent(rule: Rule, request: HttpFacts | undefined, tokens: TokenReader | undefined): Decision {
   if (rule.expiry !== undefined && Date.now() >= rule.expiry.atMs) return rule.expiry.denial
   if (request === undefined) return rule.connection
   if (rule.requires !== undefined && !requirementHolds(rule.requires, tokens)) return rule.unproven

@@ -11,6 +11,7 @@ import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenRead
 import { byteString, decodeEscapes, decodeUnreserved, withoutParameters, type JudgedPath } from '../match/path.ts'
 import { isPlainPath, lowerAscii, pathText } from '../match/text.ts'
 import type { HttpFacts } from '../match/http-facts.ts'
+import type { Limited } from '../match/overrides.ts'
 
 /** Matches one form of a request's path, such as the raw or the decoded one. `text` is that form as text, and `sent` is the same as bytes. */
 type PathMatch = (text: string, form: keyof JudgedPath, sent: string) => boolean
@@ -149,6 +150,13 @@ function refusesLeniently(
   const { lenientPath, allow, jwt } = permission
   if (lenientPath === undefined || mismatch(permission, facts, text, form, sent, lenientPath) !== 0) return false
   return jwt === undefined || requirementHolds(jwt, tokens) !== allow
+}
+
+/** Returns undefined if the permissions treat all paths and methods alike. */
+export function limitedBy(permissions: readonly Permission[] = []): Limited | undefined {
+  const methods = permissions.some(({ http }) => http?.methods?.length)
+  const paths = permissions.some(({ http }) => http?.pathExact || http?.pathRegex || (http?.pathPrefix || '/') !== '/')
+  return methods || paths ? { methods, paths } : undefined
 }
 
 /** Returns a number that identifies the first part of the permission that the request does not match, or 0 if all parts match. */

@@ -1,4 +1,5 @@
 /** The listeners on which an Envoy accepts calls for its app: the public listener, which enforces intentions, and one for each exposed port. */
+import { otherPathHeaders } from '../match/overrides.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { refusalLogs } from './access-logs.ts'
@@ -82,7 +83,7 @@ function addExposed(into: Configuration, self: Self, all: Self['expose'], source
         () => appCluster(cluster, { ...self.app!, socketPath: undefined, port: localPathPort }, protocol, self.localConnectTimeoutMs),
         [self],
       )
-      return { match: { path }, route: { cluster } }
+      return { match: { path }, route: { cluster }, request_headers_to_remove: otherPathHeaders() }
     })
     const table = `?exposed:${port}`
     into.add('routes', table, () => routeTable(table, routes), [self])

@@ -152,7 +152,7 @@ function ruleView(source: Source, { caller, decision, view, facts, entries }: Ru
   if (list.length === 0) return { ...common, why: view.unmet ?? `${source.action === 'allow' ? 'allows' : 'denies'} every call` }
   if (facts === undefined) return { ...common, why: 'has HTTP permissions, which deny all calls if the protocol is not HTTP' }
   const permissions = view.permissions.map(each => permissionView(each, source, decision))
-  const none = decision.permission === undefined && !decision.unproven && !decision.malformed
+  const none = decision.permission === undefined && !decision.unproven && !decision.malformed && !view.override
   return { ...common, why: view.unmet ?? (none ? 'no permission matches' : ''), permissions }
 }
 
@@ -221,6 +221,16 @@ function describeDecision(
       text: 'the path is malformed: the sidecar answers with 400',
       next: 'send a path without %00, fragments or encoded dot segments',
     }
+  if (view?.override && !decision.allow) {
+    const { reading } = view.override
+    const what = reading ? `${reading.method} ${reading.path}, which it does not allow` : 'another request, and apps could disagree which'
+    return {
+      text: `${view.rule} allows the request as sent, but by a header or _method the app may read it as ${what}`,
+      next: reading
+        ? `leave out that override, or allow it too in ${decides?.entry}`
+        : 'give the override one method, or one absolute path',
+    }
+  }
   const at = decision.permission === undefined ? '' : `, permission ${decision.permission}`
   if (decision.audited) {
     return {

@@ -10,10 +10,11 @@ export interface HttpFacts {
   readonly headers: readonly string[]
   /** HTTP/2's equivalent of `host`. */
   readonly authority?: string
+  /** Path and query. */
+  readonly target?: string | undefined
 }
 
 /** The parts of a request that routes can match. */
 export interface RouteFacts extends HttpFacts {
-  /** Path and query. */
   readonly target: string
 }

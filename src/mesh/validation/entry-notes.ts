@@ -8,7 +8,7 @@ import { isHttpLike } from '../config/protocol.ts'
 import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
 import type { HttpRoute } from '../config/gateway-entry.ts'
 import { envoyKeyNote, notForEnvoys, onlyForEnvoys } from '../catalog/envoy-keys.ts'
-import { customLogNote, envoyHostsNote, envoyQuotaNote, hasCustomLog } from '../config/envoy-limits.ts'
+import { customLogNote, envoyHostsNote, envoyOverridesNote, envoyQuotaNote, hasCustomLog } from '../config/envoy-limits.ts'
 import { providerNotes } from '../config/jwt-provider.ts'
 import { meshTlsNotes } from '../config/mesh-tls.ts'
 import { metricsKeys } from '../config/metrics-settings.ts'
@@ -22,6 +22,7 @@ import { formatNotes } from '../records/log-format.ts'
 import { isTracingKey, tracingNotes } from '../config/tracing-settings.ts'
 import { headerNotes } from './header-notes.ts'
 import { memberKey, membersOfGroup } from '../config/sameness-group.ts'
+import { limitedBy } from '../authorization/permission.ts'
 
 /** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNameNotes = 5
@@ -47,6 +48,7 @@ function* boundaryNotes(entry: ConfigEntry): Iterable<string> {
 function* envoyNotes(entry: ConfigEntry): Iterable<string> {
   const sources = entry.kind === 'service-intentions' ? entry.sources : []
   if (sources.some(each => quotaText(each.limits)) || (entry.kind === 'mesh' && entry.peerLimits?.length)) yield envoyQuotaNote
+  if (sources.some(each => limitedBy(each.permissions))) yield envoyOverridesNote
   if (entry.kind === 'imported-services' && entry.services.some(each => each.hosts?.length)) yield envoyHostsNote
   if (entry.kind !== 'service-defaults') return
   const { routes = [], requestsPerSecond } = entry.rateLimits?.instanceLevel ?? {}

@@ -2,7 +2,7 @@
 import type { IncomingHttpHeaders, ServerHttp2Stream } from 'node:http2'
 import type { Socket } from 'node:net'
 import { nodeHttp2 } from '../../lib/node-on-demand.ts'
-import { withoutIdentity } from '../identity/xfcc.ts'
+import { forExposedPath } from './exposed-headers.ts'
 import { inTurn, type CpuBudget } from '../io/cpu-budget.ts'
 
 export interface Http2PathOptions {
@@ -74,7 +74,7 @@ function forward(
       clearTimeout(deadline)
       session.destroy()
     })
-    const app = session.request(withoutIdentity(headers), { endStream: false })
+    const app = session.request(forExposedPath(headers), { endStream: false })
     let trailers = {}
     app.on('error', () => {}).once('trailers', received => (trailers = received))
     app.once('close', () => (app.rstCode || !client.headersSent ? fail() : client.end()))

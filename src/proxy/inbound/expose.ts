@@ -11,7 +11,7 @@ import type { Logger } from '../../lib/log.ts'
 import { enforceTimeLimits } from '../../lib/net/request-time-limits.ts'
 import { hasBody } from '../../lib/net/whole-request.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
-import { withoutIdentity } from '../identity/xfcc.ts'
+import { forExposedPath } from './exposed-headers.ts'
 import { httpProxy } from './http-proxy.ts'
 import { localReply } from '../http1/writer.ts'
 import { Listener } from '../sockets/listener.ts'
@@ -151,7 +151,7 @@ export class Expose {
     const serve = (request: IncomingMessage, response: ServerResponse) => {
       if (!listener.listening || connections.isDraining) response.shouldKeepAlive = false
       if (!isPath(path, request.url)) return void response.writeHead(404, { 'content-type': 'text/plain' }).end('not found')
-      request.headers = withoutIdentity(request.headers)
+      request.headers = forExposedPath(request.headers)
       // Node has already answered the Expect header, and http-proxy does not emit `proxyReq` for requests that have one.
       delete request.headers.expect
       request.headers.connection = 'close'
@@ -172,7 +172,7 @@ export class Expose {
         return serve(request, withoutUpgrade(request, socket as Socket))
       }
       if (!isPath(path, request.url)) return void socket.end('HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n')
-      request.headers = withoutIdentity(request.headers)
+      request.headers = forExposedPath(request.headers)
       try {
         proxy.ws(request, socket, head)
       } catch {

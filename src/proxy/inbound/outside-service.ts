@@ -20,6 +20,6 @@ export interface OutsideService {
 }
 
 /** Copies a head that is about to be edited, so that an open stream can later be authorized again on what the caller really sent. */
-export function asSent({ method, path, headers, authority }: HttpFacts): HttpFacts {
-  return { method, path, headers: [...headers], ...(authority !== undefined && { authority }) }
+export function asSent({ method, path, target, headers, authority }: HttpFacts): HttpFacts {
+  return { method, path, target, headers: [...headers], ...(authority !== undefined && { authority }) }
 }

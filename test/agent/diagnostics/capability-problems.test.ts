@@ -39,3 +39,14 @@ t.test('an earlier release is named for an https app, and for a port that refuse
   t.match(problems(earlier), 'foreign web pages')
   t.equal(problems(ownCapabilities), '')
 })
+
+t.test('a proxy that authorizes only the path as sent is named', async t => {
+  await world.meshService('api')
+  await world.entry({ kind: 'service-defaults', name: 'api', protocol: 'http' })
+  t.notMatch(problems(envoy), 'Destination', 'not without limits')
+  const permissions = [{ action: 'allow', http: { pathPrefix: '/inbox' } }]
+  await world.entry({ kind: 'service-intentions', name: 'api', sources: [{ name: 'web', permissions }] })
+  t.match(problems(envoy), /limit paths or methods, but an Envoy .* Destination/)
+  t.match(problems([...ownCapabilities].filter(each => each !== 'request-overrides')), /limit paths or methods, but .* earlier release/)
+  t.equal(problems(ownCapabilities), '')
+})

@@ -15,6 +15,10 @@ t.test('settings that change nothing are named with what is so instead', t => {
       { Kind: 'jwt-provider', Name: 'a', JSONWebKeySet: { Remote: { URI: 'ftp://login.example/keys' } } },
       [/^JSONWebKeySet\.Remote changes nothing here: keys are fetched over http and https only/],
     ],
+    [
+      { Kind: 'service-intentions', Name: 'a', Sources: [{ Name: 'b', Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/c' } }] }] },
+      [/^an Envoy authorizes only the path and method that were sent/],
+    ],
     [{ Kind: 'jwt-provider', Name: 'a', JSONWebKeySet: { Local: { JWKS: 'e30=' } } }, []],
     [
       { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http', envoy_x: 1 }, AccessLogs: { Enabled: true } },

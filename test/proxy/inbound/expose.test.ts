@@ -30,6 +30,8 @@ t.test('the exact path is served, with any query; everything else is 404 and doe
   const forged = { 'x-forwarded-client-cert': 'By=x;URI=spiffe://forged', x_forwarded_client_cert: 'forged', 'x.isthmus_partner': 'forged' }
   t.strictSame((await call(listenerPort, '/health?deep=1', { headers: forged })).body, 'api GET /health?deep=1')
   t.notMatch(JSON.stringify(app.seen[0]!.headers), 'forged')
+  await call(listenerPort, '/health', { headers: { 'x-original-url': '/admin', path_info: '/admin' } })
+  t.notMatch(JSON.stringify(app.seen.pop()!.headers), '/admin', 'no header leads to another path')
   const others = [
     '/',
     '/health/',

@@ -17,7 +17,7 @@ import { hostService } from '../../mesh/catalog/single-host.ts'
 import { hostSource } from '../../mesh/catalog/source-address.ts'
 import { importProblem } from '../../mesh/config/imported-services.ts'
 import { readRate } from '../../mesh/config/rate.ts'
-import { validOrigin } from '../../mesh/match/allowed-origin.ts'
+import { formPostAt, validOrigin } from '../../mesh/match/allowed-origin.ts'
 import { isHostHeader } from '../../mesh/match/host-rewrite.ts'
 import { hostKey } from '../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
@@ -159,6 +159,7 @@ const importItem = parsedBy(
     for: callerNames.optional(),
     host: words.optional(),
     'allow-origin': words.optional(),
+    'allow-form-post': words.optional(),
     'all-peers': yesOrNo.optional(),
   }),
   ({
@@ -167,6 +168,7 @@ const importItem = parsedBy(
     for: listedCallers,
     host = [],
     'allow-origin': allowed = [],
+    'allow-form-post': formPosts = [],
     'all-peers': allPeers,
   }): Omit<ListedImport, 'line'> => {
     const target = nameKey(named)
@@ -174,13 +176,15 @@ const importItem = parsedBy(
     if (given && target.includes('*'))
       throw new UserError('a port leads to one service; leave out listen, or name the service and its peer')
     if (allPeers && peer !== '*') throw new UserError("all-peers needs a service such as 'db@*'")
-    const [callers, hosts, origins] = [listedCallers ?? (given ? [] : [hostService]), host.map(hostKey), allowed.map(validOrigin)]
+    const [callers, hosts, sites] = [listedCallers ?? (given ? [] : [hostService]), host.map(hostKey), allowed.map(validOrigin)]
+    const origins = [...sites, ...formPosts.map(formPostAt)]
     const problem = importProblem(peer, { name: service, callers, hosts })
     if (problem !== undefined) throw new UserError(problem)
     const port = given && requestedPort(PortRequest.parse({ service, peer, listen: given, allowedOrigins: origins }), undefined)
     const address = port ? hostPort(port.localBindAddress!, port.localBindPort!) : undefined
     const listen = given && isAutoPort(given) ? address!.replace(/\d+$/, 'auto') : address
-    const flags = asFlags({ listen, for: callers, host: hosts, 'allow-origin': origins }) + (allPeers ? ' --all-peers' : '')
+    const flags =
+      asFlags({ listen, for: callers, host: hosts, 'allow-origin': sites, 'allow-form-post': formPosts }) + (allPeers ? ' --all-peers' : '')
     return { target, flags, terms: { listen, callers, hosts, origins, ...(allPeers && { isForAllPeers: true }) } }
   },
 )

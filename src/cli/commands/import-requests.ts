@@ -15,6 +15,7 @@ export interface ImportFlags {
   host?: string[]
   listen?: string
   allowOrigin?: string[]
+  allowFormPost?: string[]
   allPeers?: boolean
   peer?: string[]
   dryRun?: boolean

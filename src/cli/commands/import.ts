@@ -1,6 +1,7 @@
 /** `isthmus import` and `isthmus unimport`: decide which local services may call a peer's services, and under which host names. */
 import type { Command } from 'commander'
 import { UserError } from '../../lib/user-error.ts'
+import { formPostAt } from '../../mesh/match/allowed-origin.ts'
 import { type ImportTarget, readImportTargets } from '../../mesh/sharing/import-items.ts'
 import { agentCommand, commaSeparated, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
@@ -17,7 +18,7 @@ const dryRun = ['--dry-run', 'show the changes without making them'] as const
 
 export function registerImport(program: Command, context: CliContext): void {
   const summary = "Let your services call a peer's, or list who can and on which terms"
-  const add = agentCommand<ImportFlags>(program, 'import', summary, context, addImports)
+  const add = agentCommand<ImportFlags>(program, 'import', summary, context, call => addImports(withFormPosts(call)))
   withFormat(add)
     .argument('[service...]', "SERVICE@PEER; SERVICE may end in *, and the peer '*' stands for all peers without imports of their own")
     .option(
@@ -27,6 +28,11 @@ export function registerImport(program: Command, context: CliContext): void {
     .option(
       '--allow-origin <origin>',
       "admit the web pages of a site, such as https://app.example, or '*'; repeatable; '' removes all",
+      commaSeparated,
+    )
+    .option(
+      '--allow-form-post <path>',
+      "admit the form posts of all sites at this exact path, for single sign-on; repeatable; --allow-origin '' removes all",
       commaSeparated,
     )
     .option('--for <caller>', "a local service or edge gateway that may call, or '*' for all; comma-separated or repeated", commaSeparated)
@@ -54,6 +60,17 @@ export function registerImport(program: Command, context: CliContext): void {
     .option('--host <host>', 'remove only these host names; repeatable', commaSeparated)
     .option('--peer <name>', "refuse all calls to this peer; '*' withdraws all imports from '*'", commaSeparated)
     .option(...dryRun)
+}
+
+/** The agent stores the paths of form posts in the list of origins. */
+function withFormPosts(call: AgentCall<ImportFlags>): AgentCall<ImportFlags> {
+  const { allowFormPost: paths, allowOrigin } = call.flags
+  if (paths === undefined) return call
+  if (paths.length === 0 || allowOrigin?.length === 0)
+    throw new UserError(
+      "To remove the paths of form posts, use --allow-origin '' alone. It removes the origins too; then add those that stay.",
+    )
+  return { ...call, flags: { ...call.flags, allowOrigin: [...(allowOrigin ?? []), ...paths.map(formPostAt)] } }
 }
 
 async function addImports(call: AgentCall<ImportFlags>): Promise<void> {

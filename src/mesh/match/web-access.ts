@@ -8,7 +8,7 @@ import { type PartnerSites, siteLabel } from '../names/partner-sites.ts'
 import { isHostHeader } from './host-rewrite.ts'
 
 export interface WebAccess {
-  /** The origins of `--allow-origin`; `*` admits all. */
+  /** The origins of `--allow-origin`, where `*` admits all, and the paths of `--allow-form-post` after `formPostPrefix`. */
   origins: readonly string[]
   /** The host names that the service is imported under. */
   hosts: readonly string[]
@@ -22,9 +22,12 @@ export interface CalledPartner {
 
 interface Request {
   readonly method: string
+  readonly path: string
   readonly authority?: string | undefined
   get(name: string): string | undefined
 }
+
+export const formPostPrefix = 'form-post:'
 
 /** A port accepts requests under these names from anyone. Browsers resolve `*.localhost` themselves. */
 const loopbackHost = /^(?:(?:[\w-]+\.)*localhost\.?|127(?:\.\d{1,3}){3}|\[::1\])(?::\d+)?$/i
@@ -60,6 +63,7 @@ export function foreignOrigin(request: Request, access: WebAccess, called: Calle
     // Without Fetch Metadata, a page that hides its address looks like one of the called site.
     if (sent === undefined && (isFollowedLink(request) || (site === undefined && referer === undefined))) return undefined
   }
+  if (isFormPost(request) && access.origins.includes(formPostPrefix + request.path)) return undefined
   const origin = webOrigin(sent ?? referer ?? '')
   if (origin === '') return site === 'same-site' && isLoopback && isOwnSite(host, called) ? undefined : ''
   if (access.origins.includes(origin)) return undefined
@@ -107,6 +111,22 @@ function isFromBrowser(request: Request): boolean {
   if (request.get('accept-language') !== undefined && request.get('accept-encoding') !== undefined) return true
   const agent = request.get('user-agent') ?? ''
   return agent.startsWith('Mozilla/') && !agent.includes('PowerShell/')
+}
+
+/**
+ * True if a page has submitted a form that replaces the whole window, as the last step of a SAML or OIDC login does. The page cannot read
+ * the response. Without Fetch Metadata, a frame looks the same.
+ */
+export function isFormPost(request: Request): boolean {
+  if (request.method !== 'POST' || !/^application\/x-www-form-urlencoded\s*(?:;|$)/i.test(request.get('content-type') ?? '')) return false
+  if (request.get('sec-fetch-site') === undefined) return request.get('upgrade-insecure-requests') !== undefined
+  return request.get('sec-fetch-mode') === 'navigate' && request.get('sec-fetch-dest') === 'document'
+}
+
+/** True if the request's Host may be used at all. Otherwise a page has rebound its own name, and no form post is admitted. */
+export function hasAllowedHost(request: Request, access: WebAccess, called: CalledPartner): boolean {
+  const host = hostOfRequest(request)
+  return loopbackHost.test(host) || isAllowedHost(host, access, called)
 }
 
 /** Without Fetch Metadata, a link cannot be told from a frame. A script cannot add Upgrade-Insecure-Requests without sending its Origin. */

@@ -65,7 +65,7 @@ const definitions = {
     call: {
       flag: '-',
       cause: 'a web page of another site sent the call to an imported port or name',
-      advice: advised`If you trust the site, repeat ${isthmus`import`} with --allow-origin.`,
+      advice: advised`If you trust the site, repeat ${isthmus`import`} with --allow-origin, or for a login with --allow-form-post.`,
     },
   },
   'chain-invalid': { why: 'the config entries for routing are not valid together' },

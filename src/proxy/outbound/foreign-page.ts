@@ -1,7 +1,8 @@
 /** Keeps foreign web pages from imported ports and names, and each partner's cookies from the other partners (mesh/match/web-access.ts). */
 import { RecentMap } from '../../lib/collections/recent-map.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
-import { foreignOrigin, hostOfRequest, isOthersSite } from '../../mesh/match/web-access.ts'
+import { isFormPostPath } from '../../mesh/match/allowed-origin.ts'
+import { foreignOrigin, hasAllowedHost, hostOfRequest, isFormPost, isOthersSite } from '../../mesh/match/web-access.ts'
 import type { PartnerSites } from '../../mesh/names/partner-sites.ts'
 import { parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
@@ -13,6 +14,8 @@ import type { RequestRecord } from '../telemetry/request-record.ts'
 
 /** A page that has rebound its host name can read a response, so these texts name neither the service nor the partner. */
 const refused = (text: string): Refused => ({ ok: false, status: 403, body: `isthmus: ${text}\n`, reason: 'foreign-page' })
+const refusedUnless = (condition: string, flag: string) =>
+  refused(`this address refuses web pages of other sites. ${condition}, run "isthmus import SERVICE@PEER" with: ${flag}`)
 const othersSite = refused('this host name belongs to another partner than this port. For the right address, run: isthmus status')
 const bareAddress = refused('a browser must use the name of this address. To find it, run: isthmus status')
 
@@ -39,8 +42,10 @@ export class PageGuard {
     const origin = access && foreignOrigin(head, access, called)
     if (origin === undefined) return undefined
     if (isVirtualAddress(hostOfRequest(head).split(':')[0]!)) return bareAddress
-    const flag = `--allow-origin ${origin ? shellWord(origin) : 'ORIGIN'}`
-    return refused(`this address refuses web pages of other sites. If you trust this one, run "isthmus import SERVICE@PEER" with: ${flag}`)
+    if (isFormPost(head) && isFormPostPath(head.path) && hasAllowedHost(head, access!, called))
+      return refusedUnless("If this is where the app's single sign-on returns", `--allow-form-post ${shellWord(head.path)}`)
+    if (origin === '') return refusedUnless('This one hides its origin. If every web page may use the service', "--allow-origin '*'")
+    return refusedUnless('If you trust this one', `--allow-origin ${shellWord(origin)}`)
   }
 
   /**

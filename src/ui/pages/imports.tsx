@@ -33,7 +33,9 @@ function Addresses(row: ImportStatus) {
   return (
     <>
       {importAddresses(row).join(', ') || '–'}
-      {AllowedOrigins && <div class="muted">Admits web pages of {AllowedOrigins.join(', ')}</div>}
+      {AllowedOrigins && (
+        <div class="muted">Admits web pages of {AllowedOrigins.join(', ').replaceAll('form-post:', 'any site that posts a form to ')}</div>
+      )}
     </>
   )
 }

@@ -30,6 +30,12 @@ void t.test('the way of saving makes no difference', async t => {
   for (const name of Object.keys(variants)) t.same(await read(`${directory}/${name}`), await parse(text), name)
 })
 
+void t.test('an import lists the paths of form posts', async t => {
+  const source = 'imports: [{ service: wiki@acme, allow-form-post: [/saml/acs] }]'
+  t.match(await parse(source), { imports: [{ flags: '--allow-form-post /saml/acs', terms: { origins: ['form-post:/saml/acs'] } }] })
+  await t.rejects(async () => parse(source.replace('/saml', 'saml')), /^f:1: .*one exact path/)
+})
+
 void t.test('a mistake is named with its line', async t => {
   const mistakes: [string | RegExp, string, RegExp][] = [
     ['path:', 'paths:', /^f:6: unknown key "paths"; use the keys with, path/],

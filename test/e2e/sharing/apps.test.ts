@@ -16,6 +16,7 @@ import { call, ClusterProcess, until } from '../../support/processes.ts'
 import { rootToken } from '../../support/scenes/shared-host.ts'
 import { exchange } from '../../support/scenes/two-clusters.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { crashesOnCurves } from '../../../src/lib/tls/crashing-nodes.ts'
 
 t.setTimeout(600_000)
 
@@ -154,6 +155,24 @@ await t.test('a port refuses foreign web pages', async t => {
   t.equal((await post()).status, 200, 'an allowed site passes, also after a repeated import')
   const headers = { host: 'api.vendor.example', 'user-agent': 'Mozilla/5.0' }
   t.match((await call(apiPort, '/', { headers })).json, { host: 'api.vendor.example', 'x-isthmus-partner': 'globex' }, 'and so does --host')
+})
+
+await t.test('the refusal of a login by form post advises a command that admits it', async t => {
+  const navigation = { 'sec-fetch-site': 'cross-site', 'sec-fetch-mode': 'navigate', 'sec-fetch-dest': 'document' }
+  const headers = { ...navigation, origin: 'null', 'content-type': 'application/x-www-form-urlencoded' }
+  const post = (path: string) => call(apiPort, path, { method: 'POST', headers })
+  const [, advice] = /with: (.*)/.exec((await post('/sso/callback?from=idp')).text)!
+  t.equal(advice, '--allow-form-post /sso/callback')
+  t.match(await acme.run(`import api@vendor ${advice}`), { code: 0, stdout: 'form posts of all sites to /sso/callback may call' })
+  t.equal((await post('/sso/callback?from=idp')).status, 200, 'the login passes')
+  t.equal((await post('/admin')).status, 403, 'another path stays closed')
+  t.match(await acme.run('import api@vendor --allow-form-post /sso/*'), { code: 1, stderr: 'one exact path' })
+  await acme.run('import api@vendor --allow-origin=')
+  t.equal((await post('/sso/callback')).status, 403, 'the path is removed with the origins')
+})
+
+await t.test('check names the Node to install only if this one crashes on certificates', async t => {
+  t.equal((await acme.run('check')).stdout.includes('install Node 24.22.3'), crashesOnCurves(process.version))
 })
 
 await t.test("resolve gives this host's port, and the service behind each of its addresses", async t => {

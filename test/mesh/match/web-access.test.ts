@@ -20,8 +20,8 @@ function among(ports: Record<number, string>) {
 }
 const withGlobex = among({ 9000: 'vendor', 9001: 'vendor', 9002: 'globex', 80: 'globex' })
 
-function verdict({ method = 'GET', ...headers }: Record<string, string>, given = access, called = withGlobex) {
-  return foreignOrigin({ method, get: name => ({ host: 'localhost:9000', ...headers })[name] }, given, called)
+function verdict({ method = 'GET', path = '/', ...headers }: Record<string, string>, given = access, called = withGlobex) {
+  return foreignOrigin({ method, path, get: name => ({ host: 'localhost:9000', ...headers })[name] }, given, called)
 }
 
 const atName = { ...browser, host: 'api.virtual.vendor.consul' }
@@ -90,4 +90,23 @@ t.test("a Host that would carry another partner's cookies is recognized", async 
     t.ok(isOthersSite(host, withGlobex), host)
   for (const host of ['localhost:9000', 'globex.vendor.localhost:9000', 'app.dev.localhost:9000', 'wiki.globex.example:8443'])
     t.notOk(isOthersSite(host, withGlobex), `not ${host}`)
+})
+
+t.test('an admitted path opens only the form posts that replace the window', async t => {
+  const given = { ...access, origins: ['form-post:/callback'] }
+  const form = { method: 'POST', path: '/callback', origin: 'null', 'content-type': 'application/x-www-form-urlencoded' }
+  const login = { ...link, ...form }
+  t.equal(verdict(login), '', 'the login is refused without the path')
+  t.equal(verdict(login, given), undefined, 'and passes with it')
+  t.equal(verdict({ ...atName, ...form, 'upgrade-insecure-requests': '1' }, given), undefined, 'also without Fetch Metadata')
+  const others = {
+    'another path': { ...login, path: '/callback/../admin' },
+    'another method': { ...login, method: 'PUT' },
+    'a script': { ...login, 'sec-fetch-mode': 'no-cors', 'sec-fetch-dest': 'empty' },
+    'a script without Fetch Metadata': { ...atName, ...form },
+    'a frame': { ...login, 'sec-fetch-dest': 'iframe' },
+    'a form that imitates JSON': { ...login, 'content-type': 'text/plain' },
+    'a rebound host name': { ...login, host: 'news.example:9000' },
+  }
+  for (const [name, request] of Object.entries(others)) t.not(verdict(request, given), undefined, name)
 })

@@ -13,6 +13,7 @@ import type { NodeService } from '../../../mesh/catalog/service.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { isInAuditMode } from '../../../mesh/authorization/intention-sources.ts'
 import { isRevocation } from '../../../mesh/sharing/share-state.ts'
+import { formPostPrefix } from '../../../mesh/match/web-access.ts'
 
 interface NewerField {
   /** The name of the field or kind in the error message. */
@@ -39,6 +40,13 @@ const newerFields: readonly NewerField[] = [
     field: 'the Policy of a failover',
     sinceFormat: groupsFormat,
     isUsedBy: entry => entry.kind === 'service-resolver' && Object.values(entry.failover ?? {}).some(each => each.policy?.mode),
+  },
+  {
+    field: 'the paths of form posts',
+    sinceFormat: groupsFormat,
+    isUsedBy: entry =>
+      entry.kind === 'imported-services' &&
+      [...entry.services, ...(entry.allPeers ?? [])].some(each => each.allowedOrigins?.some(origin => origin.startsWith(formPostPrefix))),
   },
   {
     field: 'AllPeers and Exceptions',

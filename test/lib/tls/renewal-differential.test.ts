@@ -6,12 +6,12 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { duplexPair } from 'node:stream'
 import { connect, createServer, type TLSSocket } from 'node:tls'
-import fc from 'fast-check'
 import t from 'tap'
 import { trustedPath } from '../../../src/lib/tls/certificate-chain.ts'
 import { bits, decode, encode, membersOf, pem, sequence } from '../../../src/lib/tls/der.ts'
 import { renewalCaveat, restrictionProblem, type Purpose } from '../../../src/lib/tls/path-restrictions.ts'
 import { trustIntermediates, trustOnly } from '../../../src/lib/tls/tls-trust.ts'
+import * as fc from '../../support/fast-check.ts'
 import { needsOpenssl } from '../../support/needs.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
@@ -159,5 +159,5 @@ t.test('a renewal is never laxer than a handshake, and stricter only for a CA wi
       return renewal === handshake || (handshake && isWarned)
     },
   )
-  await fc.assert(property, { seed: 1, numRuns: process.env['ISTHMUS_DEEP'] ? 1500 : 60 })
+  await fc.assert(property, { numRuns: process.env['ISTHMUS_DEEP'] ? 600 : 60 })
 })

@@ -4,6 +4,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { buildApiSchemas } from './build-api-schemas.js'
 import { buildEnvoyApi } from './build-envoy-api.js'
 import { buildInProcess } from './build-in-process.js'
 import { buildLicenses } from './build-licenses.js'
@@ -57,6 +58,7 @@ async function bundleProgram() {
   mkdirSync(join(bin, 'ui'), { recursive: true })
   for (const [name, contents] of ui) writeFileSync(join(bin, 'ui', name), contents)
   await Promise.all([buildProgram(dist, commit), buildInProcess(dist)])
+  buildApiSchemas(root, join(bin, 'api-schemas.json'))
   buildLicenses(root)
   await warmUp(dist)
 }

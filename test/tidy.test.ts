@@ -304,6 +304,7 @@ const table: Row[] = [
     at: 'src/ui',
     src: [
       'src/mesh',
+      'src/wire/api',
       'src/wire/ui-views.ts',
       'src/wire/apps.ts',
       'src/wire/audit.ts',

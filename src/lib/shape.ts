@@ -1,15 +1,16 @@
 /**
  * Converts between zod schemas and Consul's JSON, so that one schema serves both directions. Names are camelCase inside the program and
- * Consul's in JSON (`checkId` <-> `CheckID`, alias `check_id`). The JSON name is derived from the key, including acronyms, unless `.meta({
- * wire })` sets it.
+ * Consul's in JSON (`checkId` <-> `CheckID`, alias `check_id`). The JSON name is derived from the key, including acronyms, unless
+ * `withMeta` sets it. wire-form.ts has the types of the JSON.
  *
  * Decoding ignores case and underscores in keys and collects all problems with their paths. Encoding omits an empty `.optional()` member,
  * like Go's omitempty, and always writes one with a `.default()`.
  */
 import * as z from 'zod'
 import { formatDuration, parseDuration } from './duration.ts'
+import type { Wire } from './wire-form.ts'
 
-const acronyms = new Set([
+const acronymList = [
   'id',
   'http',
   'https',
@@ -31,7 +32,9 @@ const acronyms = new Set([
   'url',
   'sds',
   'h2ping',
-])
+] as const
+const acronyms = new Set<string>(acronymList)
+export type Acronym = (typeof acronymList)[number]
 
 /** Derives the JSON name from a key: `checkId` -> `CheckID`, `enforcingConsecutive5xx` -> `EnforcingConsecutive5xx`. */
 export function wireName(key: string): string {
@@ -45,8 +48,18 @@ export function wireName(key: string): string {
  * Schema of a duration: Go text or nanoseconds in JSON, milliseconds in the program. `print` selects the form in which Consul writes this
  * field. Use it for keys that end in `Ms`, and pass the JSON name as `wire`.
  */
-export function duration(wire: string, print: 'text' | 'nanoseconds' = 'text'): z.ZodNumber {
-  return z.number().meta({ wire, duration: print })
+export function duration<Name extends string, Print extends 'text' | 'nanoseconds' = 'text'>(wire: Name, print?: Print) {
+  return withMeta(z.number(), { wire, duration: (print ?? 'text') as NoInfer<Print> })
+}
+
+/** Marks the type of a schema with its metadata. The member does not exist at run time. */
+export interface WithMeta<Meta> {
+  readonly '~meta': Meta
+}
+
+/** Like `schema.meta(meta)`, but the compiler sees the metadata too. Use it for `wire` and `internal` in the schemas of the HTTP API. */
+export function withMeta<S extends z.ZodType, const Meta extends WireMeta>(schema: S, meta: Meta): S & WithMeta<Meta> {
+  return schema.meta({ ...(meta as WireMeta) }) as S & WithMeta<Meta>
 }
 
 /** Valid base64, in JSON and inside the program. */
@@ -75,7 +88,7 @@ interface Codec {
 /** How lenient a decoder is about the types of values (see `decode`). */
 type Weak = 'nothing' | 'blocks' | 'everything'
 
-interface WireMeta {
+export interface WireMeta {
   wire?: string
   duration?: 'text' | 'nanoseconds'
   /** Further names accepted on input. */
@@ -124,8 +137,8 @@ function isRarelyUsed(schema: z.core.$ZodType): boolean {
 }
 
 /** Encodes a value as Consul's JSON: a plain object for JSON.stringify. */
-export function encode<S extends z.ZodType>(schema: S, value: z.output<S>): unknown {
-  return codecOf(schema).encode(value)
+export function encode<S extends z.ZodType>(schema: S, value: z.output<S>): Wire<S> {
+  return codecOf(schema).encode(value) as Wire<S>
 }
 
 /** Converts the path of a zod issue: members to their JSON names, keys of maps unchanged. */

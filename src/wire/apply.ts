@@ -5,10 +5,10 @@ import { ImportTerms, RequestTerms, appliedPath } from '../mesh/records/applied-
 import { ReportedEvent } from '../mesh/records/history.ts'
 
 export const applyPath = '/v1/internal/isthmus/apply'
-export const openItemsPath = `${appliedPath}/open`
-export const importEditPath = `${appliedPath}/import`
-export const historyPath = `${appliedPath}/history`
-export const denialPath = `${appliedPath}/denial`
+export const openItemsPath = `${appliedPath}/open` as const
+export const importEditPath = `${appliedPath}/import` as const
+export const historyPath = `${appliedPath}/history` as const
+export const denialPath = `${appliedPath}/denial` as const
 
 const names = z.array(z.string())
 const optionalText = z.string().optional()

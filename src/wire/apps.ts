@@ -1,5 +1,6 @@
 /** The bodies of the operations on shared apps and imported ports. On the wire, request fields are in upper camel case. */
 import * as z from 'zod'
+import { withMeta } from '../lib/shape.ts'
 import { ShareRequest, type ShareResult } from './shares.ts'
 
 export const appsPath = '/v1/isthmus/apps'
@@ -14,9 +15,9 @@ export const maxCaBytes = 64 * 1024
 /** The body of a PUT to `appsPath`. The response is a `ShareResult`. */
 export const AppRequest = ShareRequest.omit({ services: true, resume: true }).extend({
   name,
-  url: z.string().default('').meta({ wire: 'URL' }),
+  url: withMeta(z.string().default(''), { wire: 'URL' }),
   /** The CAs or pinned certificates of an `https://` app, in PEM. If omitted, they stay while its host stays. Empty selects the host's CAs. */
-  ca: z.string().max(maxCaBytes).optional().meta({ wire: 'CA' }),
+  ca: withMeta(z.string().max(maxCaBytes).optional(), { wire: 'CA' }),
   /** The name that an `https://` app's certificate must list. It is kept like `ca`. Empty selects the host of the URL. */
   serverName: z.string().max(253).optional(),
   sourceAddress: z.string().optional(),

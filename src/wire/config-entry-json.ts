@@ -5,9 +5,11 @@
 import { encode, isObject } from '../lib/shape.ts'
 import { type ConfigEntry, configEntryKinds } from '../mesh/config/config-entry.ts'
 import { asWritten } from '../mesh/sharing/group-expansion.ts'
+import type { EntryJson } from './api/config.ts'
 
 type Json = Record<string, unknown>
 
+export function encodeConfigEntry(entry: ConfigEntry): EntryJson
 export function encodeConfigEntry(entry: ConfigEntry): unknown {
   const wire = encode(configEntryKinds[entry.kind] as typeof configEntryKinds.mesh, asWritten(entry) as never) as Json
   if (entry.kind === 'service-defaults') return { Kind: entry.kind, Name: entry.name, Protocol: '', ...wire }

@@ -6,7 +6,7 @@ import * as z from 'zod'
 import type { AccessReport } from './access-report.ts'
 
 export const guestsPath = '/v1/isthmus/guests'
-export const confirmSettingsPath = `${guestsPath}/confirm-settings`
+export const confirmSettingsPath = `${guestsPath}/confirm-settings` as const
 
 export interface GuestCertificate {
   PEM: string

@@ -5,6 +5,7 @@
  */
 import * as z from 'zod'
 import { peerWays } from '../mesh/peering/peer-way.ts'
+import { withMeta } from '../lib/shape.ts'
 
 /** Query parameter with the node of the proxy. */
 export const proxyNode = 'proxy-node'
@@ -92,7 +93,7 @@ export const DefaultCall = z.object({
 export const FoundWay = z.object({ peer: z.string().max(64), way: z.enum(peerWays) })
 
 export const SignRequest = z.object({
-  csr: z.string().max(16_384).meta({ wire: 'CSR' }),
+  csr: withMeta(z.string().max(16_384), { wire: 'CSR' }),
   /**
    * Set by a terminating gateway: the linked service whose identity it requests. The gateway's token must be allowed to write that service,
    * too.
@@ -106,8 +107,8 @@ export const SignRequest = z.object({
 })
 export const SignResponse = z.object({
   /** Leaf, then intermediates, in PEM. */
-  certPem: z.string().meta({ wire: 'CertPEM' }),
-  spiffeId: z.string().meta({ wire: 'SpiffeID' }),
+  certPem: withMeta(z.string(), { wire: 'CertPEM' }),
+  spiffeId: withMeta(z.string(), { wire: 'SpiffeID' }),
   /** Milliseconds since the epoch. */
   validAfterMs: z.number(),
   validBeforeMs: z.number(),

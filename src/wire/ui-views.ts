@@ -12,6 +12,7 @@ import type { CallerTraffic, History, Problem, TrafficSummary } from '../mesh/re
 import type { AppRow } from './apps.ts'
 import type { AuditRecord } from './audit.ts'
 import type { PartnerStatus } from './status.ts'
+import type { TokenJson, PolicyJson } from './api/acl.ts'
 
 export const viewsPath = '/v1/internal/isthmus/views'
 export const maxViews = 200
@@ -350,28 +351,6 @@ export interface Entry {
 }
 
 /** An ACL token without its secret. */
-export interface TokenJson {
-  AccessorID: string
-  /** The token's partition. Only the public API sets it, and not for `default`. */
-  Partition?: string
-  Description: string
-  Policies?: { ID: string; Name: string }[]
-  Roles?: { ID: string; Name: string }[]
-  ServiceIdentities?: { ServiceName: string }[]
-  NodeIdentities?: { NodeName: string }[]
-  TemplatedPolicies?: { TemplateName: string; TemplateVariables?: { Name: string } }[]
-  ExpirationTime?: string
-  ModifyIndex: number
-}
-
-export interface PolicyJson {
-  ID: string
-  Name: string
-  Description: string
-  Rules: string
-  ModifyIndex: number
-}
-
 /** The answer of POST /v1/isthmus/whatif. */
 export interface WhatIfAnswer {
   /** The first few of the `ChangedCount` calls whose outcome would change. */

@@ -120,7 +120,7 @@ export const subjects: readonly Subject[] = [
 ]
 
 function configEntry(stored: Stored): object {
-  const { Kind: _kind, Name: _name, ...entry } = encodeConfigEntry(stored as ConfigEntry) as Stored
+  const { Kind: _kind, Name: _name, ...entry }: Stored = { ...encodeConfigEntry(stored as ConfigEntry) }
   // In audit mode, a revocation differs from a denial, although the API shows both alike.
   const intentions = stored as ServiceIntentions
   const revoked = intentions.kind === 'service-intentions' && isInAuditMode(intentions) ? intentions.sources.filter(isRevocation) : []

@@ -10,6 +10,7 @@ import { tryParseJson } from '../../lib/text/try-parse-json.ts'
 import { ProxyConfig } from '../../mesh/catalog/service.ts'
 import { isSameName, sidecarId } from '../../mesh/names/service-name.ts'
 import type { Capability } from '../../wire/proxy-capabilities.ts'
+import type { RoutePattern, ResponseOf } from '../../wire/api/api.ts'
 import { definitionOf } from '../apps/managed-services.ts'
 import { appsFormat } from '../catalog/open-store.ts'
 import { proxyStreams } from '../traffic/confirm-change.ts'
@@ -19,7 +20,7 @@ import { registerServicePermissions } from './endpoints/catalog/registration-per
 import { badRequest } from './errors.ts'
 import { registrantOf } from './registrant.ts'
 import { json } from './reply.ts'
-import { type Call, type Route, type LocalCall, type RouteOptions, type CommonCall, isAtServer, route } from './route.ts'
+import { type Call, type Route, type LocalCall, type RouteOptions, type CommonCall, isAtServer } from './route.ts'
 import type { CommonParts } from './parts.ts'
 
 export interface ClusterStep<Input, Output> {
@@ -28,12 +29,14 @@ export interface ClusterStep<Input, Output> {
   route: Route
 }
 
-export function clusterStep<Input extends object, Output>(
-  { name, ...described }: { name: string } & Pick<RouteOptions<CommonParts>, 'what' | 'needs'>,
+type StepPath = Extract<RoutePattern<'PUT'>, `/v1/internal/isthmus/${'app' | 'port'}${'' | `-${string}`}`>
+
+export function clusterStep<Path extends StepPath, Input extends object>(
+  path: Path,
+  described: Pick<RouteOptions<CommonParts>, 'what' | 'needs'>,
   schema: z.ZodType<Input>,
-  step: (call: Call, input: Input) => Promise<Output>,
-): ClusterStep<Input, Output> {
-  const path = `/v1/internal/isthmus/${name}`
+  step: (call: Call, input: Input) => Promise<ResponseOf<'PUT', Path>>,
+): ClusterStep<Input, ResponseOf<'PUT', Path>> {
   const runHere = async (call: Call, input: Input) => {
     await call.unfiltered.catchUp()
     const older = call.agent.servers.olderThan(appsFormat)
@@ -52,8 +55,9 @@ export function clusterStep<Input extends object, Output>(
     return json(await runHere(call, data))
   }
   return {
-    run: (call, input) => (isAtServer(call) ? runHere(call, input) : (call.agent.askServer!(path, call.token, input) as Promise<Output>)),
-    route: route('PUT', path, { ...described, scope: 'partition', body: 'bytes', agentLocal: true, handler }),
+    run: (call, input) =>
+      isAtServer(call) ? runHere(call, input) : (call.agent.askServer!(path, call.token, input) as ReturnType<typeof step>),
+    route: { method: 'PUT', path, ...described, scope: 'partition', body: 'bytes', agentLocal: true, handler },
   }
 }
 

@@ -2,42 +2,15 @@
  * Catalog objects in the API's JSON: the nested form of /v1/health and /v1/catalog/node, and the flat ServiceNode. The form of /v1/agent is
  * in agent-service.ts. Clients tell an absent member from an empty one, so the set of keys must match Consul's.
  */
-import * as z from 'zod'
 import { encode } from '../../lib/shape.ts'
-import { Locality, Node } from '../../mesh/catalog/node.ts'
-import { CheckServiceNode, NodeService, PeerMeta, ProxyConfig, ServiceAddress, Weights } from '../../mesh/catalog/service.ts'
+import { Node } from '../../mesh/catalog/node.ts'
+import { CheckServiceNode, NodeService } from '../../mesh/catalog/service.ts'
 import type { KvRecord } from '../catalog/tables/tables.ts'
 import { EncodedJson, LazyList, uint64 } from './json-text.ts'
 import { defaultPartition } from '../../mesh/names/partition-name.ts'
+import { ServiceNode, type NodeJson, type ServiceNodeJson, type ServiceJson, type InstanceJson } from '../../wire/api/catalog.ts'
+import type { KvPair } from '../../wire/api/kv.ts'
 import { withPartition } from './partition-members.ts'
-
-/** The flat form of /v1/catalog/service and /v1/catalog/connect. Their filters select by its members. */
-export const ServiceNode = z.object({
-  id: z.string(),
-  node: z.string(),
-  address: z.string(),
-  datacenter: z.string(),
-  taggedAddresses: z.record(z.string(), z.string()).nullable(),
-  nodeMeta: z.record(z.string(), z.string()).nullable(),
-  serviceKind: z.string(),
-  serviceId: z.string(),
-  serviceName: z.string(),
-  serviceTags: z.array(z.string()),
-  serviceAddress: z.string(),
-  serviceTaggedAddresses: z.record(z.string(), ServiceAddress).optional(),
-  serviceWeights: Weights,
-  serviceMeta: z.record(z.string(), z.string()),
-  servicePort: z.number(),
-  serviceSocketPath: z.string(),
-  serviceEnableTagOverride: z.boolean(),
-  serviceProxy: ProxyConfig,
-  serviceConnect: z.object({ native: z.boolean().optional(), peerMeta: PeerMeta.optional() }),
-  serviceLocality: Locality.nullable(),
-  peerName: z.string().optional(),
-  createIndex: z.number(),
-  modifyIndex: z.number(),
-})
-export type ServiceNode = z.infer<typeof ServiceNode>
 
 export function serviceNodeOf({ node, service }: Pick<CheckServiceNode, 'node' | 'service'>): ServiceNode {
   return {
@@ -67,24 +40,24 @@ export function serviceNodeOf({ node, service }: Pick<CheckServiceNode, 'node' |
   }
 }
 
-export function encodeNode(node: Node): unknown {
+export function encodeNode(node: Node): NodeJson {
   return encode(Node, node)
 }
 
-export function encodeServiceNode(entry: ServiceNode): unknown {
-  const out = encode(ServiceNode, entry) as { ServiceProxy: WireProxy }
+export function encodeServiceNode(entry: ServiceNode): ServiceNodeJson {
+  const out = encode(ServiceNode, entry)
   printUpstreamDatacenters(out.ServiceProxy)
   return out
 }
 
-export function encodeService(service: NodeService): unknown {
-  const out = encode(NodeService, service) as { Proxy: WireProxy }
+export function encodeService(service: NodeService): ServiceJson {
+  const out = encode(NodeService, service)
   printUpstreamDatacenters(out.Proxy)
   return out
 }
 
-export function encodeInstance(instance: CheckServiceNode): unknown {
-  const out = encode(CheckServiceNode, instance) as { Service: { Proxy: WireProxy } }
+export function encodeInstance(instance: CheckServiceNode): InstanceJson {
+  const out = encode(CheckServiceNode, instance)
   printUpstreamDatacenters(out.Service.Proxy)
   return out
 }
@@ -95,9 +68,9 @@ const instanceJson = new WeakMap<CheckServiceNode, string>()
 /** A list of instances as JSON; `more` has members to add to each. */
 export function encodeInstances(
   instances: readonly CheckServiceNode[],
-  more?: Record<string, unknown>,
+  more?: Pick<InstanceJson, 'Freshness'>,
   partition = defaultPartition,
-): LazyList<CheckServiceNode> {
+): LazyList<CheckServiceNode, EncodedJson<InstanceJson>> {
   const shown = (wire: unknown) => (partition === defaultPartition ? wire : withPartition(wire, partition))
   const end = more && `,${JSON.stringify(more).slice(1)}`
   return new LazyList(instances, instance => {
@@ -107,16 +80,12 @@ export function encodeInstances(
   })
 }
 
-interface WireProxy {
-  Upstreams?: Record<string, unknown>[]
-}
-
 /** The catalog and health endpoints include an upstream's empty Datacenter; the agent endpoints do not. */
-function printUpstreamDatacenters(proxy: WireProxy): void {
-  for (const upstream of proxy.Upstreams ?? []) upstream['Datacenter'] ??= ''
+function printUpstreamDatacenters(proxy: ServiceJson['Proxy']): void {
+  for (const upstream of proxy.Upstreams ?? []) upstream.Datacenter ??= ''
 }
 
-export function encodeKvRecord(record: KvRecord): unknown {
+export function encodeKvRecord(record: KvRecord): KvPair {
   return {
     LockIndex: record.lockIndex,
     Key: record.key,

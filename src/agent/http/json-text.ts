@@ -3,8 +3,10 @@ import { randomUUID } from 'node:crypto'
 import { isObject } from '../../lib/shape.ts'
 
 /** An element that is JSON already. */
-export class EncodedJson {
+export class EncodedJson<Json = unknown> {
   readonly text: string
+  /** Tells the compiler the type of the encoded value. It does not exist at run time. */
+  declare readonly encoded: Json
 
   constructor(text: string) {
     this.text = text
@@ -12,17 +14,28 @@ export class EncodedJson {
 }
 
 /** A JSON array, or with `keyOf` an object. It is the value of a reply or a member of that value. The items must not change until it is sent. */
-export class LazyList<T = unknown> {
+export class LazyList<T = unknown, Json = unknown, Key extends string = never> {
   readonly items: Iterable<T>
-  readonly encode: (item: T) => unknown
-  readonly keyOf: ((item: T) => string) | undefined
+  readonly encode: (item: T) => Json
+  readonly keyOf: ((item: T) => Key) | undefined
 
-  constructor(items: Iterable<T>, encode: (item: T) => unknown = item => item, keyOf?: (item: T) => string) {
+  constructor(items: Iterable<T>, encode: (item: T) => Json, keyOf?: (item: T) => Key) {
     this.items = items
     this.encode = encode
     this.keyOf = keyOf
   }
 }
+
+type Lazy<Json, Key> = { encode: (item: never) => Sendable<Json>; keyOf: ((item: never) => Key) | undefined }
+
+/** The values that `jsonChunks` writes as JSON of the given type. */
+export type Sendable<Json> = unknown extends Json ? unknown : EncodedJson<Json> | SendableValue<Json>
+
+type SendableValue<Json> = Json extends readonly (infer Element)[]
+  ? readonly Sendable<Element>[] | Lazy<Element, never>
+  : Json extends object
+    ? { readonly [Key in keyof Json]: Sendable<Json[Key]> } | (string extends keyof Json ? Lazy<Json[keyof Json], string> : never)
+    : Json
 
 /** Marks the digits of a uint64 in JSON until their quotes are removed. Random, so that no client's data contains it. */
 const digitsMark = `${randomUUID()}:`
@@ -32,9 +45,9 @@ const indent = '    '
 const chunkLength = 128 * 1024
 
 /** A uint64 for JSON, from its decimal digits. JavaScript numbers are exact only up to 2^53, and Node 20 lacks JSON.rawJSON. */
-export function uint64(digits: string): unknown {
+export function uint64(digits: string): number {
   const value = Number(digits)
-  return Number.isSafeInteger(value) ? value : { toJSON: () => digitsMark + digits }
+  return Number.isSafeInteger(value) ? value : ({ toJSON: () => digitsMark + digits } as unknown as number)
 }
 
 /** Encodes a value in chunks. The last chunk is the generator's return value, and all earlier ones are yielded. */
@@ -53,15 +66,17 @@ export function* jsonChunks(value: unknown, pretty: boolean): Generator<Buffer, 
   return bytesOf(text + newline)
 }
 
-function listOf(value: unknown): LazyList | undefined {
-  if (value instanceof LazyList) return value as LazyList
+type AnyList = LazyList<unknown, unknown, string>
+
+function listOf(value: unknown): AnyList | undefined {
+  if (value instanceof LazyList) return value as AnyList
   if (!isObject(value) || !Object.values(value).some(each => each instanceof LazyList)) return undefined
   const keys = Object.keys(value).filter(key => value[key] !== undefined)
-  return new LazyList<unknown>(keys, key => value[key as string], String)
+  return new LazyList<unknown, unknown, string>(keys, key => value[key as string], String)
 }
 
 /** `newline` includes the indentation, and is empty for compact JSON. */
-function* partsOf({ items, encode, keyOf }: LazyList, newline: string): Generator<string> {
+function* partsOf({ items, encode, keyOf }: AnyList, newline: string): Generator<string> {
   const inner = newline && newline + indent
   let comma = ''
   yield keyOf ? '{' : '['
@@ -71,7 +86,7 @@ function* partsOf({ items, encode, keyOf }: LazyList, newline: string): Generato
     comma = ','
     if (value instanceof LazyList) {
       yield start
-      yield* partsOf(value as LazyList, inner)
+      yield* partsOf(value as AnyList, inner)
     } else yield start + textOf(value, inner)
   }
   yield (comma && newline) + (keyOf ? '}' : ']')

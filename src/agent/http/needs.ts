@@ -30,7 +30,7 @@ type PermissionsOf<Parts extends CommonParts> = (asked: Asked<Parts>, caller: Ca
 export const filtered: Needs = { kind: 'filtered' }
 export const needsNothing = (why: string): Needs => ({ kind: 'nothing', why })
 export const handlerDemands = (what: string): Needs => ({ kind: 'handler', what })
-export const permissions = <Parts extends CommonParts = CommonParts>(of: PermissionsOf<Parts>): Needs<Parts> => ({
+export const permissions = <Parts extends CommonParts = CommonParts>(of: PermissionsOf<Parts>): Needs<NoInfer<Parts>> => ({
   kind: 'permissions',
   of,
 })
@@ -39,7 +39,7 @@ export function permission<Parts extends CommonParts = CommonParts>(
   resource: Resource,
   access: Access,
   nameOf?: NameOf<Parts>,
-): Needs<Parts> {
+): Needs<NoInfer<Parts>> {
   if (nameOf === undefined) return permissions(() => [{ resource, access }])
   return permissions(asked => {
     const name = nameOf(asked)

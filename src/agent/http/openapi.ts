@@ -1,5 +1,7 @@
-/** GET /v1/isthmus/openapi.json: an OpenAPI 3.1 document, generated from the route table. */
+/** GET /v1/isthmus/openapi.json: an OpenAPI 3.1 document, generated from the route table and the declarations in wire/api. */
+import { existsSync, readFileSync } from 'node:fs'
 import { wireSchema } from '../../lib/text/wire-schema.ts'
+import type { ResponseOf } from '../../wire/api/api.ts'
 import { parameters, type ParameterName } from './parameters.ts'
 import { consulVersion } from './parts.ts'
 import { json } from './reply.ts'
@@ -23,11 +25,27 @@ const failures: Record<string, string> = {
   '503': 'temporarily unavailable, or the health status is critical',
 }
 
-export function openApi(routes: readonly Route[]): unknown {
+type Document = ResponseOf<'GET', '/v1/isthmus/openapi.json'>
+
+/** The JSON Schemas that scripts/build-api-schemas.js derives from wire/api. */
+interface ApiSchemas {
+  /** The `content` of each route's successful response, by method and path. Routes that always fail are absent. */
+  responses: Record<string, object | undefined>
+  schemas: Record<string, object>
+}
+
+function readSchemas(): ApiSchemas {
+  // The first path is for the bundled program, and the second for the compiled sources.
+  const files = ['../api-schemas.json', '../../../bin/api-schemas.json'].map(each => new URL(each, import.meta.url))
+  return JSON.parse(readFileSync(files.find(each => existsSync(each)) ?? files[0]!, 'utf8')) as ApiSchemas
+}
+
+export function openApi(routes: readonly Route[]): Document {
+  const { responses, schemas } = readSchemas()
   const paths: Record<string, Record<string, unknown>> = {}
   for (const route of routes) {
     const path = route.path.replace(/:(\w+)/g, '{$1}').replace('*', '{rest}')
-    paths[path] = { ...paths[path], [route.method.toLowerCase()]: operation(route, path) }
+    paths[path] = { ...paths[path], [route.method.toLowerCase()]: operation(route, path, responses[`${route.method} ${route.path}`]) }
   }
   return {
     openapi: '3.1.0',
@@ -37,10 +55,11 @@ export function openApi(routes: readonly Route[]): unknown {
       description: 'The HTTP API of an isthmus agent: compatible with Consul, with additions under /v1/isthmus.',
     },
     paths,
+    components: { schemas },
   }
 }
 
-function operation(route: Route, path: string): unknown {
+function operation(route: Route, path: string, content: object | undefined): unknown {
   const inPath = [...path.matchAll(/\{(\w+)\}/g)].map(match => ({
     name: match[1]!,
     in: 'path',
@@ -64,7 +83,7 @@ function operation(route: Route, path: string): unknown {
     parameters: [...inPath, ...inQuery],
     ...(route.body === undefined ? {} : { requestBody: bodyOf(route.body) }),
     responses: {
-      '200': { description: 'success', content: { ...anything, 'application/octet-stream': {} } },
+      ...(content && { '200': { description: 'success', content } }),
       ...listed,
       ...(isAcl(path) ? { '401': { description: 'ACLs are disabled', content: plainText } } : {}),
     },
@@ -83,7 +102,7 @@ function bodyOf(body: NonNullable<Route['body']>): unknown {
 
 /** The route that serves the document. */
 export function openApiRoute(others: () => readonly Route[]): Route {
-  let document: unknown
+  let document: Document | undefined
   return route('GET', '/v1/isthmus/openapi.json', {
     needs: needsNothing('the documentation of this API'),
     what: 'returns this API as an OpenAPI document',

@@ -14,8 +14,10 @@ import { httpLimits } from './limits.ts'
 
 type Headers = Record<string, string>
 
-export type Reply =
-  | { kind: 'json'; status: number; headers: Headers; value: unknown }
+export type Reply<Json = unknown> = RawReply | { kind: 'json'; status: number; headers: Headers; value: Json }
+
+/** A reply whose body is not a JSON value. */
+export type RawReply =
   /** `gzipBytes` overrides `httpLimits.gzipBytes`, the minimum size for compression. */
   | { kind: 'bytes'; status: number; headers: Headers; body: Buffer | string; gzipBytes?: number }
   /** A response of unlimited length: `start` is called once the headers are sent, and writes the body. */
@@ -28,13 +30,13 @@ export function canonicalHeader(name: string): string {
   return name.toLowerCase().replaceAll(/(^|-)[a-z]/g, letter => letter.toUpperCase())
 }
 
-export function json(value: unknown, headers: Headers = {}, status = 200): Reply {
+export function json<Json>(value: Json, headers: Headers = {}, status = 200): Reply<Json> {
   return { kind: 'json', status, headers, value }
 }
 
 /** A reply of JSON text that is already encoded. */
-export function encodedJson(text: string, headers: Headers = {}): Reply {
-  return json(new EncodedJson(text), headers)
+export function encodedJson<Json>(text: string, headers: Headers = {}): Reply<EncodedJson<Json>> {
+  return json(new EncodedJson<Json>(text), headers)
 }
 
 /** Warns of settings that were stored and have no effect. */
@@ -50,15 +52,15 @@ export function noteHeader(notes: readonly AdviceText[]): Headers {
 }
 
 /** 200 without a body, as many of Consul's handlers reply. */
-export function empty(headers: Headers = {}, status = 200): Reply {
+export function empty(headers: Headers = {}, status = 200): RawReply {
   return { kind: 'bytes', status, headers, body: '' }
 }
 
-export function bytes(body: Buffer | string, contentType: string, headers: Headers = {}, status = 200): Reply {
+export function bytes(body: Buffer | string, contentType: string, headers: Headers = {}, status = 200): RawReply {
   return { kind: 'bytes', status, headers: { 'Content-Type': contentType, ...headers }, body }
 }
 
-export function text(body: string, status: number, headers: Headers = {}): Reply {
+export function text(body: string, status: number, headers: Headers = {}): RawReply {
   return bytes(body, 'text/plain; charset=utf-8', headers, status)
 }
 

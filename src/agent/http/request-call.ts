@@ -4,10 +4,11 @@
  */
 import type { IncomingMessage } from 'node:http'
 import type { Origin } from '../../lib/net/origin.ts'
+import type { Method } from '../../wire/api/api.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Caller } from './caller.ts'
 import type { Query, ReadOptions } from './request.ts'
-import type { Call, Method } from './route.ts'
+import type { Call } from './route.ts'
 import type { CommonParts } from './parts.ts'
 
 /**

@@ -1,6 +1,7 @@
 /** A row of the route table, and the request that its handler gets. The documentation and tests are made from the table too. */
 import type * as z from 'zod'
 import type { Origin } from '../../lib/net/origin.ts'
+import type { Method, RoutePattern, ResponseOf, Declared } from '../../wire/api/api.ts'
 import type { ReadTables } from '../catalog/tables/visible-tables.ts'
 import type { Tables } from '../catalog/tables/tables.ts'
 import type { Caller } from './caller.ts'
@@ -9,8 +10,7 @@ import type { ParameterName } from './parameters.ts'
 import type { CommonParts, PartitionParts, LocalParts, ServerParts } from './parts.ts'
 import type { Query, ReadOptions } from './request.ts'
 import type { Reply } from './reply.ts'
-
-export type Method = 'GET' | 'PUT' | 'POST' | 'DELETE'
+import type { Sendable } from './json-text.ts'
 
 /** A request, with the parts that its route can rely on. Those of an admin partition are the default, because most routes have a `scope`. */
 export interface Call<Parts extends CommonParts = PartitionParts> {
@@ -60,8 +60,8 @@ export function isAtServer(call: CommonCall): boolean {
   return call.agent.config.isServer
 }
 
-/** A route whose handler needs `Parts`. */
-export interface RouteOptions<Parts extends CommonParts> {
+/** The options of a route whose handler needs `Parts` and responds with `Json`. */
+export interface RouteOptions<Parts extends CommonParts, Json = unknown> {
   /** What the endpoint does, in one line, for the documentation. */
   what: string
   /**
@@ -83,7 +83,7 @@ export interface RouteOptions<Parts extends CommonParts> {
   needs: Needs<Parts>
   /** Advice on what works without a token. It is added to the error when a client agent cannot reach a server to resolve the token. */
   withoutServer?: string
-  handler: (call: Call<Parts>) => Reply | Promise<Reply>
+  handler: (call: Call<Parts>) => Reply<Json> | Promise<Reply<Json>>
   /** The query parameters that the handler reads, besides those common to all endpoints. */
   takes?: readonly ParameterName[]
   /** Schema of the JSON body. `bytes`: any content. `upload`: read by the handler, without a size limit. Undefined: the body is ignored. */
@@ -141,7 +141,36 @@ export type RouteWith<Parts extends CommonParts> = RouteOptions<Parts> & { metho
 /** The fields of a route that do not depend on the parts of its handler. */
 export type RouteInfo = Omit<RouteWith<CommonParts>, 'handler' | 'onRefused' | 'needs'> & { needs: Pick<Needs, 'kind'> }
 
-/** `path` is literal text, with `:name` for one segment and a final `*` for the rest. */
+/** The same choice as in `PlacedOptions`. With a conditional type, the compiler's errors name the part or the member that is wrong. */
+type PartsAt<Place> = Place extends AtAnyAgent
+  ? Place extends ClusterWide
+    ? LocalParts
+    : CommonParts
+  : Place extends ClusterWide
+    ? ServerParts
+    : PartitionParts
+
+/** If a route's declaration has the schema of its request, `body` must be that schema. */
+type DeclaredBody<Declaration> = Declaration extends { request: infer Schema extends z.ZodType } ? { body: Schema } : unknown
+
+/**
+ * Builds the row for a route that wire/api declares, and lets the compiler check the row against that declaration. `path` is literal text,
+ * with `:name` for one segment and a final `*` for the rest.
+ */
+export function route<
+  M extends Method,
+  Path extends RoutePattern<M>,
+  Scope extends Route['scope'] = undefined,
+  IsLocal extends true | undefined = undefined,
+  IsRelayed extends true | undefined = undefined,
+>(
+  method: M,
+  path: Path,
+  options: { scope?: Scope; agentLocal?: IsLocal; relayed?: IsRelayed } & NoInfer<
+    RouteOptions<PartsAt<{ scope: Scope; agentLocal: IsLocal; relayed: IsRelayed }>, Sendable<ResponseOf<M, Path>>> &
+      DeclaredBody<Declared<M, Path>>
+  >,
+): Route
 export function route(method: Method, path: string, options: PlacedOptions): Route {
   return { method, path, ...options }
 }

@@ -2,8 +2,9 @@
  * Finds the route for a request target, or the reply that Consul gives without one. Paths match exactly, including case and trailing slash.
  */
 import findMyWay from 'find-my-way'
+import type { Method } from '../../wire/api/api.ts'
 import { httpLimits } from './limits.ts'
-import type { Method, Route } from './route.ts'
+import type { Route } from './route.ts'
 
 export type Routed =
   | { kind: 'route'; methods: ReadonlyMap<Method, Route>; allow: string; path: string; params: Record<string, string | undefined> }

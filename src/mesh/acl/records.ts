@@ -3,7 +3,7 @@
  * form.
  */
 import * as z from 'zod'
-import { duration } from '../../lib/shape.ts'
+import { duration, withMeta } from '../../lib/shape.ts'
 
 const indexes = { createIndex: z.number().default(0), modifyIndex: z.number().default(0) }
 
@@ -48,10 +48,10 @@ export const AclToken = z.object({
   /** The auth method of the login that created the token. */
   authMethod: z.string().optional(),
   /** The client's attributes that the auth method verified at the login, such as its pod. */
-  loginMeta: z.record(z.string(), z.string()).optional().meta({ internal: true }),
+  loginMeta: withMeta(z.record(z.string(), z.string()).optional(), { internal: true }),
   /** The join token with which the token was enrolled, and the joined host that it belongs to. Read them with enrolled-tokens.ts. */
-  joinTokenId: z.string().optional().meta({ internal: true }),
-  joinedHost: z.string().optional().meta({ internal: true }),
+  joinTokenId: withMeta(z.string().optional(), { internal: true }),
+  joinedHost: withMeta(z.string().optional(), { internal: true }),
   /** Time at which the token expires, in RFC 3339. */
   expirationTime: z.string().optional(),
   /** Set in requests only; it is converted to `expirationTime`. */

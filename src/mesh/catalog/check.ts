@@ -1,6 +1,6 @@
 /** Health checks: what an agent runs (CheckDefinition), what the catalog stores (HealthCheck), and how several checks become one status. */
 import * as z from 'zod'
-import { duration } from '../../lib/shape.ts'
+import { duration, withMeta } from '../../lib/shape.ts'
 
 export type CheckStatus = 'passing' | 'warning' | 'critical'
 /** The status of a whole instance. Peers may also send `maintenance` as the status of a check. */
@@ -10,10 +10,7 @@ const headers = z.record(z.string(), z.array(z.string()))
 
 /** A check that an agent runs. Its type follows from the field that names a target, a program or a TTL. */
 export const CheckDefinition = z.object({
-  id: z
-    .string()
-    .optional()
-    .meta({ wire: 'ID', aliases: ['CheckID'] }),
+  id: withMeta(z.string().optional(), { wire: 'ID', aliases: ['CheckID'] }),
   name: z.string().optional(),
   notes: z.string().optional(),
   serviceId: z.string().optional(),
@@ -41,8 +38,8 @@ export const CheckDefinition = z.object({
   /** `host:port`, or `host:port/service`. */
   grpc: z.string().optional(),
   grpcUseTls: z.boolean().optional(),
-  h2ping: z.string().optional().meta({ wire: 'H2PING' }),
-  h2pingUseTls: z.boolean().optional().meta({ wire: 'H2PingUseTLS' }),
+  h2ping: withMeta(z.string().optional(), { wire: 'H2PING' }),
+  h2pingUseTls: withMeta(z.boolean().optional(), { wire: 'H2PingUseTLS' }),
   /** A program and its arguments. It is run only if the check comes from a configuration file. */
   args: z.array(z.string()).optional(),
   scriptArgs: z.array(z.string()).optional(),
@@ -57,7 +54,7 @@ export const CheckDefinition = z.object({
    * The only IP address that the check may connect to; empty if it may connect to none. Set if another host registered the check without
    * authority over the node.
    */
-  confinedTo: z.string().optional().meta({ internal: true }),
+  confinedTo: withMeta(z.string().optional(), { internal: true }),
 })
 export type CheckDefinition = z.infer<typeof CheckDefinition>
 
@@ -80,8 +77,8 @@ export const HealthCheckDefinition = z.object({
   udp: z.string().optional(),
   grpc: z.string().optional(),
   grpcUseTls: z.boolean().optional(),
-  h2ping: z.string().optional().meta({ wire: 'H2PING' }),
-  h2pingUseTls: z.boolean().optional().meta({ wire: 'H2PingUseTLS' }),
+  h2ping: withMeta(z.string().optional(), { wire: 'H2PING' }),
+  h2pingUseTls: withMeta(z.boolean().optional(), { wire: 'H2PingUseTLS' }),
   aliasNode: z.string().optional(),
   aliasService: z.string().optional(),
   osService: z.string().optional(),
@@ -107,9 +104,9 @@ export const HealthCheck = z.object({
   status: z.string().default('critical'),
   notes: z.string().default(''),
   output: z.string().default(''),
-  cause: CheckCause.optional().meta({ internal: true }),
+  cause: withMeta(CheckCause.optional(), { internal: true }),
   /** On the liveness check of an agentless proxy: the accessor of the token that has registered it. */
-  accessorId: z.string().optional().meta({ internal: true }),
+  accessorId: withMeta(z.string().optional(), { internal: true }),
   serviceId: z.string().default(''),
   serviceName: z.string().default(''),
   serviceTags: z.array(z.string()).default([]),

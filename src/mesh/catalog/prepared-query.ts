@@ -1,5 +1,6 @@
 /** Prepared queries: stored queries for instances of a service, with failover targets for when there are none. */
 import * as z from 'zod'
+import { withMeta } from '../../lib/shape.ts'
 
 const stringMap = z.record(z.string(), z.string()).nullable().default(null)
 
@@ -33,7 +34,7 @@ export const PreparedQuery = z.object({
         })
         .default({ nearestN: 0, datacenters: null, targets: null }),
       onlyPassing: z.boolean().default(false),
-      ignoreCheckIds: z.array(z.string()).nullable().default(null).meta({ wire: 'IgnoreCheckIDs' }),
+      ignoreCheckIds: withMeta(z.array(z.string()).nullable().default(null), { wire: 'IgnoreCheckIDs' }),
       near: z.string().default(''),
       tags: z.array(z.string()).nullable().default(null),
       nodeMeta: stringMap,

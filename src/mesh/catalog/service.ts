@@ -3,6 +3,7 @@
  * contain.
  */
 import * as z from 'zod'
+import { withMeta } from '../../lib/shape.ts'
 import type { KeyedInstances } from './keyed-instances.ts'
 import { CheckDefinition, HealthCheck } from './check.ts'
 import { struct } from '../config/entry-members.ts'
@@ -54,8 +55,8 @@ export type ProxyConfig = z.infer<typeof ProxyConfig>
 
 /** The server names, identities and protocol that an importer needs to dial a peer's service. */
 export const PeerMeta = z.object({
-  sni: z.array(z.string()).default([]).meta({ wire: 'SNI' }),
-  spiffeId: z.array(z.string()).default([]).meta({ wire: 'SpiffeID' }),
+  sni: withMeta(z.array(z.string()).default([]), { wire: 'SNI' }),
+  spiffeId: withMeta(z.array(z.string()).default([]), { wire: 'SpiffeID' }),
   protocol: z.string().default('tcp'),
 })
 export type PeerMeta = z.infer<typeof PeerMeta>
@@ -88,14 +89,14 @@ export const NodeService = z.object({
    * Set if the instance was registered without authority over the node, and from an address other than the instance's own. Transparent
    * proxies then do not capture connections to the instance's address.
    */
-  isAddressUnverified: z.boolean().optional().meta({ internal: true }),
+  isAddressUnverified: withMeta(z.boolean().optional(), { internal: true }),
   /**
    * Marks a proxy that another host registered without authority over the node. No proxy on the agent's host may run with this
    * registration.
    */
-  runsElsewhere: z.boolean().optional().meta({ internal: true }),
+  runsElsewhere: withMeta(z.boolean().optional(), { internal: true }),
   /** Set on one virtual proxy of an imported service, if callers may choose among the sidecars behind the peer's gateways. */
-  keyedInstances: z.custom<KeyedInstances>().optional().meta({ internal: true }),
+  keyedInstances: withMeta(z.custom<KeyedInstances>().optional(), { internal: true }),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
 })

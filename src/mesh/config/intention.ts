@@ -5,6 +5,7 @@
 import * as z from 'zod'
 import { JwtRequirement, Permission, type IntentionSource, type ServiceIntentions } from './intention-entry.ts'
 import { compareText } from '../../lib/collections/order.ts'
+import { withMeta } from '../../lib/shape.ts'
 import { decidingSource, isSameName } from '../names/service-name.ts'
 import { defaultPartition } from '../names/partition-name.ts'
 
@@ -14,9 +15,9 @@ export const Intention = z.object({
   updatedAt: z.string().optional(),
   id: z.string().optional(),
   description: z.string().optional(),
-  sourceNs: z.string().default('default').meta({ wire: 'SourceNS' }),
+  sourceNs: withMeta(z.string().default('default'), { wire: 'SourceNS' }),
   sourceName: z.string().default(''),
-  destinationNs: z.string().default('default').meta({ wire: 'DestinationNS' }),
+  destinationNs: withMeta(z.string().default('default'), { wire: 'DestinationNS' }),
   destinationName: z.string().default(''),
   /** Set for a source in another partition. API responses may name both partitions: see `withPartitions`. */
   sourcePartition: z.string().optional(),

@@ -1,5 +1,6 @@
 /** A guest is a peering without a stream: a partner who runs no mesh, and calls shared services over HTTPS with client certificates. */
 import * as z from 'zod'
+import { withMeta } from '../../lib/shape.ts'
 
 export const guestLimits = { callers: 100, credentialsPerCaller: 8, cas: 8, certificateBytes: 16 * 1024 } as const
 
@@ -15,7 +16,7 @@ export type GuestCaller = z.infer<typeof GuestCaller>
 
 export const Guest = z.object({
   /** The partner's CA certificates in PEM. They authenticate only callers of this guest. */
-  cas: z.array(z.string()).default([]).meta({ wire: 'CAs' }),
+  cas: withMeta(z.array(z.string()).default([]), { wire: 'CAs' }),
   callers: z.array(GuestCaller).default([]),
 })
 export type Guest = z.infer<typeof Guest>

@@ -1,5 +1,6 @@
 /** A peering as operators see it, without secrets. */
 import * as z from 'zod'
+import { withMeta } from '../../lib/shape.ts'
 import { peerWays, type GatewayOffer, type PeerWay } from './peer-way.ts'
 import { Freshness } from './freshness.ts'
 import { Locality } from '../catalog/node.ts'
@@ -45,7 +46,7 @@ export const Peering = z.object({
   state: z.enum(peeringStates),
   /** The acceptor's id of this peering; set on dialers only. */
   peerId: z.string().optional(),
-  peerCaPems: z.array(z.string()).optional().meta({ wire: 'PeerCAPems' }),
+  peerCaPems: withMeta(z.array(z.string()).optional(), { wire: 'PeerCAPems' }),
   peerServerName: z.string().optional(),
   peerServerAddresses: z.array(z.string()).optional(),
   streamStatus: StreamStatus.default({

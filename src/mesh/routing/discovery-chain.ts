@@ -4,7 +4,7 @@
  * the path to a node, so that `why` can name them.
  */
 import * as z from 'zod'
-import { duration } from '../../lib/shape.ts'
+import { duration, withMeta } from '../../lib/shape.ts'
 import { LoadBalancer } from '../config/entry-members.ts'
 import { ResolverSubset, Route, Split } from '../config/routing-entry.ts'
 import { MeshGatewayMode, TransparentProxy } from '../config/proxy-settings.ts'
@@ -93,8 +93,8 @@ export type DiscoveryChain = z.infer<typeof DiscoveryChain>
 /** The response of the discovery chain API. */
 export const ChainAnswer = z.object({
   chain: wireChain.extend({
-    autoVirtualIps: z.array(z.string()).nullable().meta({ wire: 'AutoVirtualIPs' }),
-    manualVirtualIps: z.array(z.string()).nullable().meta({ wire: 'ManualVirtualIPs' }),
+    autoVirtualIps: withMeta(z.array(z.string()).nullable(), { wire: 'AutoVirtualIPs' }),
+    manualVirtualIps: withMeta(z.array(z.string()).nullable(), { wire: 'ManualVirtualIPs' }),
   }),
 })
 

@@ -1,6 +1,5 @@
 /** Creates, edits and deletes ACL tokens and policies. Roles, node identities and datacenters stay as they are stored. */
 import { useState } from 'preact/hooks'
-import type { PolicyJson, TokenJson } from '../../wire/ui-views.ts'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { confirmDelete, finish, Form, openDialog, type Action } from '../parts/dialog.tsx'

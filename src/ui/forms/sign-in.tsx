@@ -1,6 +1,6 @@
 /** Signs in with the secret of an ACL token. The agent checks it before the browser stores it. */
 import { useState } from 'preact/hooks'
-import { signInToken, type TokenJson } from '../../wire/ui-views.ts'
+import { signInToken } from '../../wire/ui-views.ts'
 import { api } from '../live/api.ts'
 import { partition, token } from '../live/state.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'

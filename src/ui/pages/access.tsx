@@ -1,5 +1,4 @@
 /** ACL tokens and policies. The lists hold no secrets. */
-import type { TokenJson } from '../../wire/ui-views.ts'
 import { editPolicy, editToken } from '../forms/access.tsx'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Tabs } from '../parts/page.tsx'

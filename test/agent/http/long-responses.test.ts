@@ -79,7 +79,7 @@ t.test('lazy lists are written as JSON.stringify writes arrays and objects', asy
       pair => new EncodedJson(JSON.stringify(pair[1])),
       pair => pair[0],
     )
-    const text = String(jsonChunks({ list: new LazyList(items), absent: undefined, map, items }, pretty).next().value)
+    const text = String(jsonChunks({ list: new LazyList(items, item => item), absent: undefined, map, items }, pretty).next().value)
     return text === JSON.stringify({ list: items, map: Object.fromEntries(pairs), items }, undefined, pretty ? 4 : 0) + (pretty ? '\n' : '')
   })
   fc.assert(property, { seed: 1 })

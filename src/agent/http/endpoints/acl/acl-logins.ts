@@ -1,21 +1,15 @@
 /** /v1/acl/auth-method and /v1/acl/binding-rule, and login and logout with them. */
-import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { AclToken, AuthMethod, BindingRule } from '../../../../mesh/acl/records.ts'
+import { LoginRequest } from '../../../../wire/api/acl.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { needsNothing } from '../../needs.ts'
-import { json, metaHeaders, type Reply } from '../../reply.ts'
+import { json, metaHeaders } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
-
-const LoginRequest = z.object({
-  authMethod: z.string().default(''),
-  bearerToken: z.string().default(''),
-  meta: z.record(z.string(), z.string()).default({}),
-})
 
 function named(call: Call, what: string): string {
   if (call.rest === '') throw badRequest(`Missing ${what}`)
@@ -23,17 +17,17 @@ function named(call: Call, what: string): string {
 }
 
 /** Lists omit the configuration of auth methods, which contains secrets. */
-async function listMethods(call: Call): Promise<Reply> {
+async function listMethods(call: Call) {
   const acl = aclOf(call)
   const reading = await blockingRead(call, () => acl.logins.methods())
   const brief = (method: AuthMethod) => {
-    const { Config: _config, ...wire } = encode(AuthMethod, method) as Record<string, unknown>
+    const { Config: _config, ...wire } = encode(AuthMethod, method)
     return wire
   }
   return json(reading.value.map(brief), metaHeaders(reading))
 }
 
-async function readMethod(call: Call): Promise<Reply> {
+async function readMethod(call: Call) {
   const acl = aclOf(call)
   const name = named(call, 'auth method name')
   const reading = await blockingRead(call, () => acl.logins.method(name))
@@ -41,7 +35,7 @@ async function readMethod(call: Call): Promise<Reply> {
   return json(encode(AuthMethod, reading.value), metaHeaders(reading))
 }
 
-async function writeMethod(call: Call): Promise<Reply> {
+async function writeMethod(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AuthMethod, { prefix: 'AuthMethod decoding failed', namespaceHint: true })
   if (call.rest !== '' && request.name !== '' && request.name !== call.rest)
@@ -49,14 +43,14 @@ async function writeMethod(call: Call): Promise<Reply> {
   return json(encode(AuthMethod, await acl.logins.writeMethod({ ...request, name: request.name || call.rest })))
 }
 
-async function deleteMethod(call: Call): Promise<Reply> {
+async function deleteMethod(call: Call) {
   const acl = aclOf(call)
   if (!(await acl.logins.deleteMethod(named(call, 'auth method name'))))
     throw new MeshError('not-found', 'Cannot find auth method to delete')
   return json(true)
 }
 
-async function listRules(call: Call): Promise<Reply> {
+async function listRules(call: Call) {
   const acl = aclOf(call)
   const reading = await blockingRead(call, () => acl.logins.rules(call.query.get('authmethod')))
   return json(
@@ -65,7 +59,7 @@ async function listRules(call: Call): Promise<Reply> {
   )
 }
 
-async function readRule(call: Call): Promise<Reply> {
+async function readRule(call: Call) {
   const acl = aclOf(call)
   const id = named(call, 'binding rule ID')
   const reading = await blockingRead(call, () => acl.logins.rule(id))
@@ -73,26 +67,26 @@ async function readRule(call: Call): Promise<Reply> {
   return json(encode(BindingRule, reading.value), metaHeaders(reading))
 }
 
-async function writeRule(call: Call): Promise<Reply> {
+async function writeRule(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, BindingRule, { prefix: 'BindingRule decoding failed', namespaceHint: true })
   if (request.id !== '' && request.id !== call.rest) throw badRequest('BindingRule ID in URL and payload do not match')
   return json(encode(BindingRule, await acl.logins.writeRule({ ...request, id: call.rest })))
 }
 
-async function deleteRule(call: Call): Promise<Reply> {
+async function deleteRule(call: Call) {
   const acl = aclOf(call)
   if (!(await acl.logins.deleteRule(named(call, 'binding rule ID')))) throw new MeshError('not-found', 'Cannot find binding rule to delete')
   return json(true)
 }
 
-async function login(call: Call): Promise<Reply> {
+async function login(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, LoginRequest, { prefix: 'Failed to decode request body', namespaceHint: true })
   return json(encode(AclToken, await acl.logins.login(request)))
 }
 
-async function logout(call: Call): Promise<Reply> {
+async function logout(call: Call) {
   const acl = aclOf(call)
   if (call.token === '') throw new MeshError('unauthorized', 'Supplied token does not exist')
   await acl.logins.logout(call.token)

@@ -1,5 +1,4 @@
 /** /v1/acl/mode and /v1/acl/report: the ACL mode of this cluster, and the requests that ACLs deny or would deny. */
-import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { anonymousAccessorId, denyAllAuthorizer } from '../../../../mesh/acl/authorizer.ts'
 import { isUuid } from '../../../../mesh/acl/names.ts'
@@ -8,17 +7,15 @@ import { policyFor } from '../../../../mesh/acl/policy-text.ts'
 import { aclModes } from '../../../../mesh/acl/settings.ts'
 import { isConnectionAllowed } from '../../../../mesh/config/intention.ts'
 import { RecordedDenials, serverApi } from '../../../../wire/server-link.ts'
+import { ModeRequest, type DenialJson } from '../../../../wire/api/acl.ts'
 import type { PartitionAccess } from '../../../acl/partition-access.ts'
 import { type Denied, mergedDenials, recordedDenials } from '../../../members/recorded-denials.ts'
 import { badRequest } from '../../errors.ts'
 import { forwardingHeaders, isLocal } from '../../guard.ts'
 import { handlerDemands, needsNothing } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route, type ServerCall } from '../../route.ts'
-import {} from './acl-access.ts'
-
-const ModeRequest = z.object({ mode: z.string() })
 
 /** Requires an `acl` permission, whatever the ACL mode. Until a management token exists, any caller on this machine is allowed instead. */
 function demandManager(call: Call, access: 'read' | 'write'): void {
@@ -39,7 +36,7 @@ export function isFromHere(call: Pick<Call, 'origin' | 'header'>): boolean {
   return isLocal(call.origin, Object.fromEntries(forwardingHeaders.map(name => [name, call.header(name)])))
 }
 
-async function readMode(call: ServerCall): Promise<Reply> {
+async function readMode(call: ServerCall) {
   const { acl } = call.agent
   // Another server may have changed the mode. A server that is cut off from the store reports the last mode that it knows.
   await call.unfiltered.catchUp()?.catch(() => {})
@@ -52,7 +49,7 @@ async function readMode(call: ServerCall): Promise<Reply> {
   })
 }
 
-async function writeMode(call: ServerCall): Promise<Reply> {
+async function writeMode(call: ServerCall) {
   const { mode } = decodeBody(call.body, ModeRequest, { prefix: 'Request decode failed' })
   const known = aclModes.find(each => each === mode.toLowerCase())
   if (known === undefined) throw badRequest(`Mode ${JSON.stringify(mode)} is unknown; it is one of: ${aclModes.join(', ')}`)
@@ -66,7 +63,7 @@ async function writeMode(call: ServerCall): Promise<Reply> {
  * Groups denials by token, with the missing rules. Clients without a token are grouped by address, because each needs a token of its own.
  * Denials that the token or an intention has since come to allow are left out.
  */
-async function report(call: Call): Promise<Reply> {
+async function report(call: Call) {
   demandManager(call, 'read')
   const { acl } = call.agent
   const callers = new Map<string, Denied[]>()
@@ -108,7 +105,7 @@ function isMended({ resolver, tokens }: PartitionAccess, { accessorId, permissio
   return present !== undefined && permission !== undefined && isGranted(present, permission)
 }
 
-function shown({ from, request, permission, count, firstMs, lastMs, certificateUntilMs }: Denied): unknown {
+function shown({ from, request, permission, count, firstMs, lastMs, certificateUntilMs }: Denied): DenialJson {
   return {
     From: from,
     Request: request,
@@ -119,7 +116,6 @@ function shown({ from, request, permission, count, firstMs, lastMs, certificateU
     Count: count,
     First: new Date(firstMs).toISOString(),
     Last: new Date(lastMs).toISOString(),
-    // Set for a proxy: unless it gets a token with `service:write`, its calls fail when this certificate expires.
     ...(certificateUntilMs !== undefined && { CertificateUntil: new Date(certificateUntilMs).toISOString() }),
   }
 }

@@ -6,25 +6,26 @@ import type { Reading } from '../../../catalog/tables/tables.ts'
 import { badRequest } from '../../errors.ts'
 import { blockingRead } from '../../blocking.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
+import { json, metaHeaders, noteHeader } from '../../reply.ts'
 import { decodeBody, uintParam } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
 import { parseRules } from '../../../../mesh/acl/rules.ts'
+import type { ListedPolicy } from '../../../../wire/api/acl.ts'
 
 /** In lists, policies have no rules, and missing datacenters are null. */
-function inList(policy: AclPolicy): object {
-  const { Rules: _rules, ...wire } = encode(AclPolicy, policy) as Record<string, unknown>
-  return { ...wire, Datacenters: wire['Datacenters'] ?? null }
+function inList(policy: AclPolicy): ListedPolicy {
+  const { Rules: _rules, ...wire } = encode(AclPolicy, policy)
+  return { ...wire, Datacenters: wire.Datacenters ?? null }
 }
 
-async function listPolicies(call: Call): Promise<Reply> {
+async function listPolicies(call: Call) {
   const acl = aclOf(call)
   const reading = await blockingRead(call, () => acl.policies.policies())
   return json(new LazyList(reading.value, inList), metaHeaders(reading))
 }
 
-async function listRoles(call: Call): Promise<Reply> {
+async function listRoles(call: Call) {
   const acl = aclOf(call)
   const reading = await blockingRead(call, () => acl.policies.roles(call.query.get('policy')))
   return json(new LazyList(reading.value, each => encode(AclRole, each)), metaHeaders(reading))
@@ -47,28 +48,28 @@ async function one<T>(
   return { value, headers: metaHeaders(reading) }
 }
 
-async function readPolicy(call: Call): Promise<Reply> {
+async function readPolicy(call: Call) {
   const acl = aclOf(call)
   const id = named(call, 'policy ID')
   const { value, headers } = await one(call, 'policy', () => acl.policies.policy(id))
   return json(encode(AclPolicy, value), headers)
 }
 
-async function readPolicyNamed(call: Call): Promise<Reply> {
+async function readPolicyNamed(call: Call) {
   const acl = aclOf(call)
   const name = named(call, 'policy Name')
   const { value, headers } = await one(call, 'policy', () => acl.policies.policyNamed(name))
   return json(encode(AclPolicy, value), headers)
 }
 
-async function readRole(call: Call): Promise<Reply> {
+async function readRole(call: Call) {
   const acl = aclOf(call)
   const id = named(call, 'role ID')
   const { value, headers } = await one(call, 'role', () => acl.policies.role(id))
   return json(encode(AclRole, value), headers)
 }
 
-async function readRoleNamed(call: Call): Promise<Reply> {
+async function readRoleNamed(call: Call) {
   const acl = aclOf(call)
   const name = named(call, 'role Name')
   const { value, headers } = await one(call, 'role', () => acl.policies.roleNamed(name))
@@ -76,21 +77,21 @@ async function readRoleNamed(call: Call): Promise<Reply> {
 }
 
 /** Returns the written policy, with a warning for rules that have no effect, because such a rule may be meant as a denial. */
-function written(policy: AclPolicy): Reply {
+function written(policy: AclPolicy) {
   const parsed = parseRules(policy.rules)
   return json(encode(AclPolicy, policy), noteHeader(parsed.ok ? parsed.ignored.slice(0, maxNotes).map(each => each.slice(0, 400)) : []))
 }
 
 const maxNotes = 5
 
-async function createPolicy(call: Call): Promise<Reply> {
+async function createPolicy(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
   if (request.id !== '') throw badRequest('Cannot specify the ID when creating a new policy')
   return written(await acl.policies.writePolicy(request))
 }
 
-async function updatePolicy(call: Call): Promise<Reply> {
+async function updatePolicy(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
   if (request.id !== '' && request.id !== call.rest) throw badRequest('Policy ID in URL and payload do not match')
@@ -98,21 +99,21 @@ async function updatePolicy(call: Call): Promise<Reply> {
 }
 
 /** Updates the role whose ID is in the path, or creates a role if the path has no ID. */
-async function writeRole(call: Call): Promise<Reply> {
+async function writeRole(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclRole, { prefix: 'Role decoding failed', namespaceHint: true })
   if (request.id !== '' && request.id !== call.rest) throw badRequest('Role ID in URL and payload do not match')
   return json(encode(AclRole, await acl.policies.writeRole({ ...request, id: call.rest })))
 }
 
-async function deletePolicy(call: Call): Promise<Reply> {
+async function deletePolicy(call: Call) {
   const acl = aclOf(call)
   const id = named(call, 'policy ID')
   if (!(await acl.policies.deletePolicy(id))) throw new MeshError('not-found', 'Cannot find policy to delete')
   return json(true)
 }
 
-async function deleteRole(call: Call): Promise<Reply> {
+async function deleteRole(call: Call) {
   const acl = aclOf(call)
   const id = named(call, 'role ID')
   if (!(await acl.policies.deleteRole(id))) throw new MeshError('not-found', 'Cannot find role to delete')

@@ -4,8 +4,9 @@ import { encode } from '../../../../lib/shape.ts'
 import { nodeIdentityRules, serviceIdentityRules } from '../../../../mesh/acl/builtin-policies.ts'
 import { AclPolicy, TemplateVariables, type Grants } from '../../../../mesh/acl/records.ts'
 import { templateProblem, templateRules, templates } from '../../../../mesh/acl/templates.ts'
+import type { TemplateJson } from '../../../../wire/api/acl.ts'
 import { badRequest } from '../../errors.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { demandAclsEnabled, readsAcl } from './acl-access.ts'
@@ -37,23 +38,23 @@ export function syntheticPolicies({ serviceIdentities = [], nodeIdentities = [],
 
 const nameSchema = JSON.stringify({ type: 'object', properties: { name: { type: 'string', minLength: 1 } }, required: ['name'] })
 
-function described(templateName: string): object {
+function described(templateName: string): TemplateJson {
   const found = templates.get(templateName)
   if (!found) throw badRequest(templateProblem({ templateName })!)
   return { TemplateName: templateName, Schema: found.needsName ? nameSchema : '', Template: found.rules, Description: found.description }
 }
 
-function list(call: Call): Reply {
+function list(call: Call) {
   demandAclsEnabled(call)
   return json(Object.fromEntries([...templates.keys()].map(name => [name, described(name)])))
 }
 
-function read(call: Call): Reply {
+function read(call: Call) {
   demandAclsEnabled(call)
   return json(described(call.rest))
 }
 
-function preview(call: Call): Reply {
+function preview(call: Call) {
   demandAclsEnabled(call)
   // The Go client sends null for a template without variables.
   const isEmpty = ['', 'null'].includes(call.body.toString().trim())

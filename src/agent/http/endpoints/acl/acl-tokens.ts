@@ -3,11 +3,12 @@ import { joinedHostOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { AclPolicy, AclRole, AclToken, type Grants } from '../../../../mesh/acl/records.ts'
+import type { TokenExpansion } from '../../../../wire/api/acl.ts'
 import type { PartitionAccess } from '../../../acl/partition-access.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, metaHeaders, type Reply } from '../../reply.ts'
+import { json, metaHeaders } from '../../reply.ts'
 import { decodeBody, uintParam } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { needsNothing } from '../../needs.ts'
@@ -20,7 +21,7 @@ const hidden = '<hidden>'
 const decoding = { prefix: 'Token decoding failed', namespaceHint: true } as const
 const missing = () => new MeshError('permission-denied', 'token does not exist: ACL not found')
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   const acl = aclOf(call)
   const { query } = call
   const filter = {
@@ -36,7 +37,7 @@ async function list(call: Call): Promise<Reply> {
   const reading = await blockingRead(call, () => acl.tokens.list(filter))
   const shown = call.caller.may('acl', 'write')
   const wireOf = (token: AclToken) => {
-    const wire = encode(AclToken, shown ? token : { ...token, secretId: hidden }) as object
+    const wire = encode(AclToken, shown ? token : { ...token, secretId: hidden })
     return query.has('extended') ? { ...wire, JoinedHost: joinedHostOf(token) ?? '' } : wire
   }
   return json(new LazyList(reading.value, wireOf), metaHeaders(reading))
@@ -46,7 +47,7 @@ function badTokenId(): MeshError {
   return new MeshError('invalid', 'failed acl token lookup: index error: UUID must be 36 characters')
 }
 
-async function read(call: Call): Promise<Reply> {
+async function read(call: Call) {
   const acl = aclOf(call)
   const id = accessorOf(call)
   if (id.length !== 36) throw badTokenId()
@@ -57,7 +58,7 @@ async function read(call: Call): Promise<Reply> {
   })
   const { value } = reading
   const shown = call.caller.may('acl', 'write') ? value : { ...value, secretId: hidden }
-  const wire = encode(AclToken, shown) as object
+  const wire = encode(AclToken, shown)
   return json(call.query.has('expanded') ? { ...wire, ...expansion(call, acl, value) } : wire, metaHeaders(reading))
 }
 
@@ -67,7 +68,7 @@ function accessorOf(call: Call): string {
 }
 
 /** `?expanded`: the token's own policies, those of its roles, and those generated for its identities and templated policies. */
-function expansion(call: Call, { policies, resolver }: PartitionAccess, token: AclToken): object {
+function expansion(call: Call, { policies, resolver }: PartitionAccess, token: AclToken): TokenExpansion {
   const roles = (token.roles ?? []).flatMap(({ id }) => policies.role(id).value ?? [])
   const grants: Grants[] = [token, ...roles]
   const ids = new Set(grants.flatMap(each => (each.policies ?? []).map(({ id }) => id)))
@@ -85,7 +86,7 @@ function expansion(call: Call, { policies, resolver }: PartitionAccess, token: A
 }
 
 /** A token may always read itself. */
-async function self(call: Call): Promise<Reply> {
+async function self(call: Call) {
   const acl = aclOf(call)
   const reading = await blockingRead(call, () => {
     const token = acl.tokens.bySecret(call.token)
@@ -95,13 +96,13 @@ async function self(call: Call): Promise<Reply> {
   return json(encode(AclToken, reading.value), metaHeaders(reading))
 }
 
-async function create(call: Call): Promise<Reply> {
+async function create(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclToken, decoding)
   return json(encode(AclToken, await acl.tokens.create({ ...request, joinedHost: call.query.get('joined-host') })))
 }
 
-async function update(call: Call): Promise<Reply> {
+async function update(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclToken, decoding)
   if (request.accessorId !== '' && request.accessorId !== call.rest) throw badRequest('Token Accessor ID in URL and payload do not match')
@@ -115,13 +116,13 @@ async function update(call: Call): Promise<Reply> {
   )
 }
 
-async function clone(call: Call): Promise<Reply> {
+async function clone(call: Call) {
   const acl = aclOf(call)
   const { description } = decodeBody(call.body, AclToken, decoding)
   return json(encode(AclToken, await acl.tokens.clone(call.params['id']!, description)))
 }
 
-function listExpiredEarly(call: Call): Reply {
+function listExpiredEarly(call: Call) {
   return json(
     aclOf(call)
       .tokens.expiredEarly()
@@ -129,11 +130,11 @@ function listExpiredEarly(call: Call): Reply {
   )
 }
 
-async function reinstate(call: Call): Promise<Reply> {
+async function reinstate(call: Call) {
   return json(encode(AclToken, await aclOf(call).tokens.reinstate(call.params['id']!)))
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call) {
   const acl = aclOf(call)
   const id = accessorOf(call)
   if (acl.tokens.bySecret(call.token)?.accessorId === id.toLowerCase())

@@ -4,10 +4,12 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { resources, type Access, type Authorizer, type Resource } from '../../../../mesh/acl/authorizer.ts'
 import { AclToken } from '../../../../mesh/acl/records.ts'
+import { BootstrapRequest, AgentToken } from '../../../../wire/api/acl.ts'
+import type { Method } from '../../../../wire/api/api.ts'
 import { badRequest } from '../../errors.ts'
-import { empty, json, type Reply } from '../../reply.ts'
+import { empty, json, type RawReply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
-import { type Call, type Method, type Route, route, type ServerCall, type LocalCall } from '../../route.ts'
+import { type Call, type Route, route, type ServerCall, type LocalCall } from '../../route.ts'
 import { handlerDemands, needsNothing, permissions } from '../../needs.ts'
 import { aclOf, demandAclsEnabled, readsAcl, writesAcl } from './acl-access.ts'
 import { aclModeRoutes, isFromHere } from './acl-mode.ts'
@@ -15,14 +17,11 @@ import { aclLoginRoutes } from './acl-logins.ts'
 import { aclPolicyRoutes } from './acl-policies.ts'
 import { aclTemplateRoutes } from './acl-templates.ts'
 import { aclTokenRoutes } from './acl-tokens.ts'
-
-const BootstrapRequest = z.object({ bootstrapSecret: z.string().default('') })
-const AgentToken = z.object({ token: z.string().default('') })
 const Question = z.object({ resource: z.string().default(''), access: z.string().default(''), segment: z.string().optional() })
 const maxQuestions = 64
 
 /** Creates the first management token. The client must be on this machine, or supply the secret of the new token. */
-async function bootstrap(call: ServerCall): Promise<Reply> {
+async function bootstrap(call: ServerCall) {
   // The first bootstrap requires that ACLs are enabled. Once there is a management token, the reset file allows another bootstrap in every
   // mode, even while ACLs are off.
   const { acl } = call.agent
@@ -36,11 +35,11 @@ async function bootstrap(call: ServerCall): Promise<Reply> {
     )
   }
   const token = await acl.bootstrap(bootstrapSecret)
-  return json({ ID: token.secretId, ...(encode(AclToken, token) as object) })
+  return json({ ID: token.secretId, ...encode(AclToken, token) })
 }
 
 /** ACLs are never replicated from another cluster; the answer has the shape that tools expect. */
-function replication(call: Call): Reply {
+function replication(call: Call) {
   aclOf(call)
   const never = '0001-01-01T00:00:00Z'
   return json({
@@ -57,7 +56,7 @@ function replication(call: Call): Reply {
   })
 }
 
-async function setAgentToken(call: LocalCall): Promise<Reply> {
+async function setAgentToken(call: LocalCall): Promise<RawReply> {
   demandAclsEnabled(call)
   call.agent.acl.setAgentToken(call.rest, decodeBody(call.body, AgentToken, { prefix: 'Request decode failed' }).token)
   // Registers service definitions that the former token was not allowed to register.
@@ -65,13 +64,13 @@ async function setAgentToken(call: LocalCall): Promise<Reply> {
   return empty()
 }
 
-function authorize(call: Call): Reply {
+function authorize(call: Call) {
   aclOf(call)
   const questions = decodeBody(call.body, z.array(Question), { prefix: 'Failed to decode request body' })
   if (questions.length > maxQuestions) throw badRequest(`Refusing to process more than ${maxQuestions} authorizations at once`)
   if (questions.length === 0) return json([])
   const { authorizer } = call.caller
-  return json(questions.map(each => ({ ...(encode(Question, each) as object), Allow: isAllowed(authorizer, each) })))
+  return json(questions.map(each => ({ ...encode(Question, each), Allow: isAllowed(authorizer, each) })))
 }
 
 function isAllowed(authorizer: Authorizer, { resource, access, segment = '' }: z.infer<typeof Question>): boolean {

@@ -10,7 +10,7 @@ import { partitionMember } from './agent-service.ts'
 import { badRequest } from '../../errors.ts'
 import { applyFilter } from '../../filter.ts'
 import { LazyList } from '../../json-text.ts'
-import { empty, json, type Reply } from '../../reply.ts'
+import { empty, json, type RawReply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Route, route, type LocalCall } from '../../route.ts'
 import { filtered, handlerDemands, permissions } from '../../needs.ts'
@@ -20,7 +20,7 @@ export function agentChecks(call: LocalCall): HealthCheck[] {
   return [...call.agent.localAgent.checks().values()].map(check => ({ ...check, createIndex: 0, modifyIndex: 0 }))
 }
 
-async function checks(call: LocalCall): Promise<Reply> {
+async function checks(call: LocalCall) {
   const { nodeName } = call.agent.config
   const readable = call.caller.only(agentChecks(call), ({ serviceName }) =>
     serviceName === '' ? call.caller.may('node', 'read', nodeName) : call.caller.may('service', 'read', serviceName),
@@ -29,13 +29,13 @@ async function checks(call: LocalCall): Promise<Reply> {
   return json(
     new LazyList(
       selected,
-      check => ({ ...(encode(HealthCheck, check) as object), ...partitionMember(call.agent.config) }),
+      check => ({ ...encode(HealthCheck, check), ...partitionMember(call.agent.config) }),
       check => check.checkId,
     ),
   )
 }
 
-async function register(call: LocalCall): Promise<Reply> {
+async function register(call: LocalCall): Promise<RawReply> {
   const definition = decodeBody(call.body, CheckDefinition, { prefix: 'Request decode failed' })
   const { localAgent, config } = call.agent
   const authorize = () => call.caller.demandAll(registerCheckPermissions(definition, localAgent, config.nodeName))
@@ -52,12 +52,12 @@ function known(call: LocalCall): string {
   throw new MeshError('not-found', `Unknown check ID ${id}. Ensure that the check ID is passed, not the check name.`)
 }
 
-async function deregister(call: LocalCall): Promise<Reply> {
+async function deregister(call: LocalCall): Promise<RawReply> {
   await call.agent.localAgent.deregisterCheck(known(call))
   return empty()
 }
 
-function update(status: CheckStatus): (call: LocalCall) => Promise<Reply> {
+function update(status: CheckStatus): (call: LocalCall) => Promise<RawReply> {
   return async call => {
     await call.agent.localAgent.updateTtl(known(call), status, call.query.get('note'))
     return empty()
@@ -66,7 +66,7 @@ function update(status: CheckStatus): (call: LocalCall) => Promise<Reply> {
 
 const Update = z.object({ status: z.string().default(''), output: z.string().default('') })
 
-async function updateFromBody(call: LocalCall): Promise<Reply> {
+async function updateFromBody(call: LocalCall): Promise<RawReply> {
   const { status, output } = decodeBody(call.body, Update, { prefix: 'Request decode failed' })
   if (status !== 'passing' && status !== 'warning' && status !== 'critical') throw badRequest(`Invalid check status: '${status}'`)
   await call.agent.localAgent.updateTtl(known(call), status, output)

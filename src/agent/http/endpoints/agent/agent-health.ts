@@ -4,23 +4,19 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { aggregateStatus, HealthCheck } from '../../../../mesh/catalog/check.ts'
 import type { NodeService } from '../../../../mesh/catalog/service.ts'
+import type { ServiceHealth } from '../../../../wire/api/agent.ts'
 import { agentChecks } from './agent-checks.ts'
 import { encodeAgentService, partitionMember } from './agent-service.ts'
 import { bytes, json, type Reply } from '../../reply.ts'
 import { type Route, route, type LocalCall } from '../../route.ts'
 import { named, permission } from '../../needs.ts'
 
-interface ServiceHealth {
-  status: string
-  wire: unknown
-}
-
 const codes: Record<string, number> = { passing: 200, warning: 429, critical: 503, maintenance: 503 }
 /** Statuses from best to worst. A service name has the status of its worst instance. */
 const severity = ['passing', 'warning', 'critical', 'maintenance']
 
 /** Combines the service's own checks and those of the node. */
-function healthOf(call: LocalCall, service: NodeService): ServiceHealth {
+function healthOf(call: LocalCall, service: NodeService): { status: string; wire: ServiceHealth } {
   const checks = agentChecks(call).filter(check => check.serviceId === service.id || check.serviceId === '')
   const status = aggregateStatus(checks)
   const wire = {
@@ -32,8 +28,8 @@ function healthOf(call: LocalCall, service: NodeService): ServiceHealth {
 }
 
 /** A check as this endpoint returns it: without type, interval and timeout, but with all members of the definition. */
-function encodeFully(check: HealthCheck): object {
-  const { Interval: _interval, Timeout: _timeout, ...wire } = encode(HealthCheck, check) as Record<string, unknown>
+function encodeFully(check: HealthCheck) {
+  const { Interval: _interval, Timeout: _timeout, ...wire } = encode(HealthCheck, check)
   const { CreateIndex, ModifyIndex, ...rest } = wire
   const definition = {
     Interval: '0s',
@@ -62,13 +58,13 @@ function headerText(text: string): string {
   return Buffer.from(text.replace(/\p{Cc}/gu, ' ')).toString('latin1')
 }
 
-function answer(call: LocalCall, status: number, reason: string, value: unknown): Reply {
+function answer<Json>(call: LocalCall, status: number, reason: string, value: Json): Reply<Json> {
   const headers = { 'X-Consul-Reason': headerText(reason) }
   const wantsText = call.query.get('format') === 'text' || (call.header('accept') ?? '').startsWith('text/plain')
   return wantsText ? bytes(reason, 'text/plain', headers, status) : json(value, headers, status)
 }
 
-function byId(call: LocalCall): Reply {
+function byId(call: LocalCall) {
   if (call.rest === '') throw new MeshError('invalid', 'Missing serviceID')
   const service = call.agent.localAgent.service(call.rest)
   if (!service) return answer(call, 404, `ServiceId ${call.rest} not found`, { AggregatedStatus: 'critical', Service: null, Checks: null })
@@ -76,7 +72,7 @@ function byId(call: LocalCall): Reply {
   return answer(call, codes[status]!, status, wire)
 }
 
-function byName(call: LocalCall): Reply {
+function byName(call: LocalCall) {
   if (call.rest === '') throw new MeshError('invalid', 'Missing service Name')
   const all = [...call.agent.localAgent.services().values()]
     .filter(service => service.service === call.rest)

@@ -14,19 +14,19 @@ import { accessAfterLeave, dismissHolders } from '../../access/nodes.ts'
 import { reportOf } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { httpLimits } from '../../limits.ts'
-import { empty, json, noteHeader, type Reply } from '../../reply.ts'
+import { empty, json, noteHeader, type RawReply } from '../../reply.ts'
 import { type Route, route, type LocalCall, type Call } from '../../route.ts'
 import { serverPort } from '../operator/status.ts'
 import { needsNothing, ownNode, permission } from '../../needs.ts'
 
-async function reload(call: LocalCall): Promise<Reply> {
+async function reload(call: LocalCall) {
   const { refused, notes } = await call.agent.lifecycle.reload()
   // As in Consul, a fully successful reload has no response body.
   return Object.keys(refused).length === 0 ? empty(noteHeader(notes)) : json({ NotRegistered: refused }, noteHeader(notes))
 }
 
 /** Sends the response first, so that the client gets it before the agent stops. */
-function leave(call: LocalCall): Reply {
+function leave(call: LocalCall): RawReply {
   return {
     kind: 'stream',
     status: 200,
@@ -41,7 +41,7 @@ function leave(call: LocalCall): Reply {
 /** Consul's default gossip ports. They are accepted so that scripts that join this agent at these ports keep working. */
 const gossipPorts = new Set([8301, 8302])
 
-function join(call: LocalCall): Reply {
+function join(call: LocalCall): RawReply {
   const { host, port } = splitHostPort(call.rest) ?? { host: call.rest, port: serverPort(call) }
   const own = host === call.agent.config.advertiseAddr || host === '127.0.0.1'
   if (own && (port === serverPort(call) || gossipPorts.has(port))) return empty()
@@ -52,7 +52,7 @@ function join(call: LocalCall): Reply {
 }
 
 /** Removes a lost node with its services and checks. Does nothing for this agent's own node; refuses external nodes. */
-async function forceLeave(call: Call): Promise<Reply> {
+async function forceLeave(call: Call): Promise<RawReply> {
   const { nodeName, datacenter, partition } = call.agent.config
   if (call.rest === '') throw badRequest('Missing node name')
   const suffix = `.${datacenter}`
@@ -78,7 +78,7 @@ async function removeAgentless({ agent, unfiltered }: Call, name: string): Promi
   return (await agent.lostProxies.forget(name)) || (node !== undefined && isProxyNode(node))
 }
 
-function monitor(call: LocalCall): Reply {
+function monitor(call: LocalCall): RawReply {
   const asked = call.query.get('loglevel')
   const least = logLevel(asked === '' ? 'info' : asked)
   if (least === undefined) throw badRequest(`Unknown log level: ${asked}`)
@@ -102,7 +102,7 @@ function monitor(call: LocalCall): Reply {
 
 const nanoseconds = 1_000_000n
 
-function host(): Reply {
+function host() {
   const total = totalmem()
   const free = freemem()
   return json({

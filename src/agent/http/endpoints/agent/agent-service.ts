@@ -5,6 +5,8 @@
 import { encode } from '../../../../lib/shape.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { isTypical, NodeService } from '../../../../mesh/catalog/service.ts'
+import type { AgentService } from '../../../../wire/api/agent.ts'
+import type { ServiceJson } from '../../../../wire/api/catalog.ts'
 import type { AgentFacts } from '../../parts.ts'
 
 type Json = Record<string, unknown>
@@ -17,10 +19,10 @@ export function partitionMember({ partition }: Pick<Place, 'partition'>): { Part
 }
 
 /** Encodes a service without ContentHash, as lists return it. */
-export function encodeAgentService(service: NodeService, place: Place): Json {
-  const wire = encode(NodeService, service) as Json
+export function encodeAgentService(service: NodeService, place: Place): AgentService {
+  const wire = encode(NodeService, service)
   const proxied = !isTypical(service.kind)
-  const connect = wire['Connect'] as Json
+  const connect = wire.Connect
   return {
     ...(proxied ? { Kind: service.kind } : {}),
     ID: service.id,
@@ -30,30 +32,30 @@ export function encodeAgentService(service: NodeService, place: Place): Json {
     Port: service.port ?? 0,
     Address: service.address,
     ...(service.socketPath ? { SocketPath: service.socketPath } : {}),
-    ...(wire['TaggedAddresses'] === undefined ? {} : { TaggedAddresses: wire['TaggedAddresses'] }),
-    Weights: wire['Weights'],
+    ...(wire.TaggedAddresses === undefined ? {} : { TaggedAddresses: wire.TaggedAddresses }),
+    Weights: wire.Weights,
     EnableTagOverride: service.enableTagOverride,
-    ...(proxied ? { Proxy: agentProxy(wire['Proxy'] as Json) } : {}),
+    ...(proxied ? { Proxy: agentProxy(wire.Proxy) } : {}),
     ...(Object.keys(connect).length > 0 ? { Connect: connect } : {}),
     ...(service.peerName ? { PeerName: service.peerName } : {}),
     ...partitionMember(place),
     Datacenter: place.datacenter,
-    ...(service.locality ? { Locality: { Region: '', Zone: '', ...(wire['Locality'] as Json) } } : {}),
+    ...(service.locality ? { Locality: { Region: '', Zone: '', ...wire.Locality } } : {}),
   }
 }
 
 /** Encodes a service with ContentHash at its place in the field order, as the endpoint for a single service returns it. */
-export function encodeAgentServiceWithHash(service: NodeService, place: Place): { wire: Json; hash: string } {
+export function encodeAgentServiceWithHash(service: NodeService, place: Place): { wire: AgentService; hash: string } {
   const { Proxy, Connect, PeerName, Partition, Datacenter, Locality, ...rest } = encodeAgentService(service, place)
   const hash = contentHash({ ...rest, Proxy, Connect, PeerName })
   const wire = { ...rest, ContentHash: hash, Proxy, Connect, PeerName, Partition, Datacenter, Locality }
-  return { wire: JSON.parse(JSON.stringify(wire)) as Json, hash }
+  return { wire: JSON.parse(JSON.stringify(wire)) as AgentService, hash }
 }
 
 /** Differs from the catalog's form: no unset mode, no Envoy extensions, and `ParsedFromCheck` on each exposed path. */
-function agentProxy({ Mode, EnvoyExtensions: _extensions, ...proxy }: Json): Json {
-  const { Paths, ...expose } = proxy['Expose'] as { Paths?: Json[] }
-  const paths = Paths?.map(path => ({ ...path, ParsedFromCheck: path['ParsedFromCheck'] ?? false }))
+function agentProxy({ Mode, EnvoyExtensions: _extensions, ...proxy }: ServiceJson['Proxy']): AgentService['Proxy'] {
+  const { Paths, ...expose } = proxy.Expose
+  const paths = Paths?.map(path => ({ ...path, ParsedFromCheck: path.ParsedFromCheck ?? false }))
   return { ...proxy, ...(paths && { Expose: { ...expose, Paths: paths } }), ...(Mode === '' ? {} : { Mode }) }
 }
 

@@ -13,14 +13,15 @@ import { blockUntil, hashParams } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { applyFilter } from '../../filter.ts'
 import { LazyList } from '../../json-text.ts'
-import { empty, json, noteHeader, type Reply, text } from '../../reply.ts'
+import { empty, json, noteHeader, text, type RawReply } from '../../reply.ts'
 import { registrationNotes } from '../../../../mesh/validation/registration-notes.ts'
 import { decodeBody } from '../../request.ts'
 import { type Route, route, type LocalCall } from '../../route.ts'
 import { filtered, handlerDemands, permission } from '../../needs.ts'
 import { reregistrationNotes } from '../../../../mesh/validation/reregistration-notes.ts'
+import type { AgentService } from '../../../../wire/api/agent.ts'
 
-async function services(call: LocalCall): Promise<Reply> {
+async function services(call: LocalCall) {
   const { localAgent, config } = call.agent
   const readable = call.caller.only([...localAgent.services().values()], each => call.caller.may('service', 'read', each.service))
   const selected = await applyFilter(call.query, NodeService, readable)
@@ -34,7 +35,7 @@ async function services(call: LocalCall): Promise<Reply> {
 }
 
 /** Returns one local service. With `?hash=`, blocks until the service's ContentHash differs from that value. */
-async function service(call: LocalCall): Promise<Reply> {
+async function service(call: LocalCall) {
   const { localAgent, config } = call.agent
   const tables = call.unfiltered
   const { hash, waitMs } = hashParams(call)
@@ -49,13 +50,8 @@ async function service(call: LocalCall): Promise<Reply> {
   return json(await withEnvoyKeys(reading.value.wire, call), { 'X-Consul-Contenthash': reading.value.hash })
 }
 
-interface Registered {
-  Kind?: string
-  Proxy?: { Config?: object }
-}
-
 /** Adds the `envoy_*` keys of proxy-defaults to a proxy's config, because `consul connect envoy` builds its bootstrap from this response. */
-async function withEnvoyKeys(service: Registered, call: LocalCall): Promise<Registered> {
+async function withEnvoyKeys(service: AgentService, call: LocalCall): Promise<AgentService> {
   const central = service.Kind ? Object.entries((await call.agent.centralConfig(call.token)) ?? {}) : []
   const keys = central.filter(([name]) => name.startsWith('envoy_'))
   return keys.length === 0
@@ -63,7 +59,7 @@ async function withEnvoyKeys(service: Registered, call: LocalCall): Promise<Regi
     : { ...service, Proxy: { ...service.Proxy, Config: { ...Object.fromEntries(keys), ...service.Proxy?.Config } } }
 }
 
-async function register(call: LocalCall): Promise<Reply> {
+async function register(call: LocalCall) {
   const definition = decodeBody(call.body, ServiceDefinition, { prefix: 'Request decode failed' })
   const { localAgent, config } = call.agent
   const authorize = () => call.caller.demandAll(registerServicePermissions(definition, localAgent, config.nodeName))
@@ -100,12 +96,12 @@ function known(call: LocalCall): string {
   throw new MeshError('not-found', `Unknown service ID ${id}. Ensure that the service ID is passed, not the service name.`)
 }
 
-async function deregister(call: LocalCall): Promise<Reply> {
+async function deregister(call: LocalCall): Promise<RawReply> {
   await call.agent.localAgent.deregisterService(known(call))
   return empty()
 }
 
-async function maintenance(call: LocalCall): Promise<Reply> {
+async function maintenance(call: LocalCall): Promise<RawReply> {
   if (call.rest === '') throw badRequest('Missing service ID')
   const enable = enableParam(call.query)
   await call.agent.localAgent.setServiceMaintenance(known(call), enable, call.query.get('reason') || undefined)

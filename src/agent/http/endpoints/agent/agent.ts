@@ -3,16 +3,17 @@ import { arch, cpus, platform } from 'node:os'
 import { plainText } from '../../../../lib/text/advice.ts'
 import { badRequest } from '../../errors.ts'
 import { partitionMember } from './agent-service.ts'
-import { clientMember, Member, members, ownMember } from '../operator/members.ts'
+import { clientMember, members, ownMember } from '../operator/members.ts'
 import { metrics, metricsStream } from './metrics.ts'
 import { consulVersion } from '../../parts.ts'
-import { empty, json, type Reply } from '../../reply.ts'
+import { empty, json, type RawReply } from '../../reply.ts'
 import { parseBool, type Query } from '../../request.ts'
 import { type Route, route, type LocalCall, isAtServer, type ServerCall } from '../../route.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { type AgentProblem, agentProblemsPath, notifyTestPath } from '../../../../wire/status.ts'
 import type { HookFailure } from '../../../../wire/notified-problems.ts'
 import { hookProblem } from '../../../diagnostics/notified-problems.ts'
+import { Member, type AgentSelf } from '../../../../wire/api/agent.ts'
 import { dnsProblem } from '../../../diagnostics/dns-problem.ts'
 import { ownCoordinate } from '../catalog/coordinate.ts'
 import { addressOf, leaderAddress, serverAddress, serverPort } from '../operator/status.ts'
@@ -20,7 +21,7 @@ import { filtered, needsNothing, ownNode, permission } from '../../needs.ts'
 
 /** Consul's placeholder for an unknown build date. */
 const buildDate = '1970-01-01T00:00:01Z'
-function self(call: LocalCall): Reply {
+function self(call: LocalCall) {
   const { config, localAgent } = call.agent
   const { isServer } = config
   const ports = config.ports
@@ -68,7 +69,7 @@ function self(call: LocalCall): Reply {
   })
 }
 
-function serverStats(call: ServerCall): object {
+function serverStats(call: ServerCall): AgentSelf['Stats'] {
   const { acl, tables, roster, servers } = call.agent
   const list = servers.list().value
   const configuration = list.map(each => `{Suffrage:Voter ID:${each.id} Address:${addressOf(call, each)}}`).join(' ')
@@ -97,7 +98,7 @@ function serverStats(call: ServerCall): object {
 }
 
 /** The `Stats` of a client agent, which knows its servers but no other members. */
-function clientStats({ agent }: LocalCall): object {
+function clientStats({ agent }: LocalCall): AgentSelf['Stats'] {
   const problem = agent.storeProblem?.()
   return {
     consul: { acl: agent.acl.mode === 'off' ? 'disabled' : 'enabled', known_servers: '1', server: 'false' },
@@ -106,7 +107,7 @@ function clientStats({ agent }: LocalCall): object {
 }
 
 /** Builds `DebugConfig` with only the settings that known clients read. Never add directories, keys or tokens. */
-function debugConfig(call: LocalCall): unknown {
+function debugConfig(call: LocalCall): AgentSelf['DebugConfig'] {
   const { config, acl } = call.agent
   const { ports, advertiseAddr } = config
   return {
@@ -142,7 +143,7 @@ function debugConfig(call: LocalCall): unknown {
   }
 }
 
-function version(): Reply {
+function version() {
   return json({ SHA: '', BuildDate: buildDate, HumanVersion: consulVersion, FIPS: '' })
 }
 
@@ -154,12 +155,12 @@ export function enableParam(query: Query): boolean {
   return enable
 }
 
-async function maintenance(call: LocalCall): Promise<Reply> {
+async function maintenance(call: LocalCall): Promise<RawReply> {
   await call.agent.localAgent.setNodeMaintenance(enableParam(call.query), call.query.get('reason') || undefined)
   return empty()
 }
 
-async function problems({ agent }: LocalCall): Promise<Reply> {
+async function problems({ agent }: LocalCall) {
   const { config, resolver, acl } = agent
   // The webhooks of a server are among the cluster's problems.
   const ofHooks = config.isServer ? [] : hookProblems(agent.notifier.failures)

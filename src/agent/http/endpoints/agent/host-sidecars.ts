@@ -6,10 +6,10 @@ import { maxConnectionsMeta } from '../../../../mesh/catalog/single-host.ts'
 import { hostSidecarsPath, type HostSidecar } from '../../../../wire/host-sidecars.ts'
 import { blockUntil, hashParams } from '../../blocking.ts'
 import { filtered } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { route, type LocalCall, isAtServer } from '../../route.ts'
 
-async function hostSidecars(call: LocalCall): Promise<Reply> {
+async function hostSidecars(call: LocalCall) {
   const { localAgent, config } = call.agent
   const known = hashParams(call)
   const read = () => {

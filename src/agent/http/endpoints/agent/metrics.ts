@@ -2,11 +2,11 @@
 import type { MetricObjectWithValues, MetricValue } from 'prom-client'
 import type { Registry } from '../../../../lib/metrics.ts'
 import { httpLimits } from '../../limits.ts'
-import { bytes, json, type Reply } from '../../reply.ts'
+import { bytes, json, type RawReply } from '../../reply.ts'
 import type { LocalCall } from '../../route.ts'
 import { consulNames } from './server-metrics.ts'
 
-export async function metrics(call: LocalCall): Promise<Reply> {
+export async function metrics(call: LocalCall) {
   const registry = call.agent.metrics
   const accept = call.header('accept') ?? ''
   const wantsText = call.query.get('format') === 'prometheus' || /openmetrics|text\/plain\s*;\s*version=0\.0\.4/i.test(accept)
@@ -17,7 +17,7 @@ export async function metrics(call: LocalCall): Promise<Reply> {
 const everyMs = 10_000
 
 /** Streams the metrics summary, first at once and then at each interval. `consul debug` collects this stream. */
-export function metricsStream(call: LocalCall): Reply {
+export function metricsStream(call: LocalCall): RawReply {
   return {
     kind: 'stream',
     status: 200,

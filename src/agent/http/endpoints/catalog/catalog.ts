@@ -12,19 +12,20 @@ import type { ReadTables } from '../../../catalog/tables/visible-tables.ts'
 import { hasNodeMeta, hasTags, readHeaders } from '../../catalog-reads.ts'
 import { nearFirst } from '../../asked-agent.ts'
 import { blockingRead } from '../../blocking.ts'
-import { encodeNode, encodeService, encodeServiceNode, ServiceNode, serviceNodeOf } from '../../encoding.ts'
+import { encodeNode, encodeService, encodeServiceNode, serviceNodeOf } from '../../encoding.ts'
 import { badRequest } from '../../errors.ts'
 import { applyFilter, compileFilter } from '../../filter.ts'
 import { encodeGatewayService, gatewayServices } from './gateway-services.ts'
 import { nodeIdAfter } from '../../../catalog/node-id.ts'
 import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { LazyList } from '../../json-text.ts'
-import { cacheHeaders, json, noteHeader, type Reply } from '../../reply.ts'
+import { cacheHeaders, json, noteHeader } from '../../reply.ts'
 import { checkDatacenter, decodeBody, refusePeer } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { importedNodes, instancesOf } from '../ui/ui-summary.ts'
 import { filtered, handlerDemands, named, needsNothing, permission } from '../../needs.ts'
 import { reregistrationNotes } from '../../../../mesh/validation/reregistration-notes.ts'
+import { ServiceNode } from '../../../../wire/api/catalog.ts'
 
 const stringMap = z.record(z.string(), z.string()).nullable().optional()
 
@@ -59,7 +60,7 @@ const Deregistration = z.object({
 
 const decodeTexts = { prefix: 'Request decode failed', namespaceHint: true } as const
 
-async function register(call: Call): Promise<Reply> {
+async function register(call: Call) {
   refusePeer(call, 'only its own cluster registers a service')
   const { writeRequest: _ignored, ...request } = decodeBody(call.body, Registration, decodeTexts)
   checkDatacenter(request.datacenter ?? '', call.agent.config.datacenter, call.agent.tables)
@@ -72,7 +73,7 @@ async function register(call: Call): Promise<Reply> {
   return json(true, noteHeader(reregistrationNotes(before, stored())))
 }
 
-async function deregister(call: Call): Promise<Reply> {
+async function deregister(call: Call) {
   const { node, serviceId, checkId, datacenter, peerName } = decodeBody(call.body, Deregistration, decodeTexts)
   if (peerName)
     throw new MeshError(
@@ -86,7 +87,7 @@ async function deregister(call: Call): Promise<Reply> {
   return json(true)
 }
 
-async function nodes(call: Call): Promise<Reply> {
+async function nodes(call: Call) {
   const { tables } = call.agent
   const peer = call.query.get('peer')
   const imported = () => readTogether(reads => importedNodes(tables, peer, reads).map(view => view.node))
@@ -97,7 +98,7 @@ async function nodes(call: Call): Promise<Reply> {
   return json(new LazyList(ordered, encodeNode), readHeaders(call, reading))
 }
 
-async function services(call: Call): Promise<Reply> {
+async function services(call: Call) {
   const { tables } = call.agent
   const peer = call.query.get('peer')
   if (peer !== '') return importedServices(call, peer)
@@ -109,7 +110,7 @@ async function services(call: Call): Promise<Reply> {
   return json(Object.fromEntries(all), readHeaders(call, reading, { cacheable: true }))
 }
 
-async function importedServices(call: Call, peer: string): Promise<Reply> {
+async function importedServices(call: Call, peer: string) {
   const reading = await blockingRead(call, () => readTogether(reads => instancesOf(call.agent.tables, peer, reads)))
   return json(Object.fromEntries(await selected(call, reading.value)), readHeaders(call, reading, { cacheable: true }))
 }
@@ -129,10 +130,8 @@ async function selected(call: Call, instances: readonly CheckServiceNode[]): Pro
   return new Map([...found].map(([name, tags]) => [name, [...tags].sort()]))
 }
 
-function serviceList(
-  read: (tables: ReadTables, name: string, peer: string) => Reading<CheckServiceNode[]>,
-): (call: Call) => Promise<Reply> {
-  return async call => {
+function serviceList(read: (tables: ReadTables, name: string, peer: string) => Reading<CheckServiceNode[]>) {
+  return async (call: Call) => {
     if (call.rest === '') throw badRequest('Missing service name')
     const reading = await blockingRead(call, () => read(call.agent.tables, call.rest, call.query.get('peer')))
     const tags = call.query.all('tag')
@@ -167,7 +166,7 @@ function nodeNamed(tables: ReadTables, text: string): string {
   return matches.length === 1 ? matches[0]!.node : text
 }
 
-async function node(call: Call): Promise<Reply> {
+async function node(call: Call) {
   const reading = await nodeReading(call)
   const found = reading.value && {
     Node: encodeNode(reading.value.node),
@@ -176,7 +175,7 @@ async function node(call: Call): Promise<Reply> {
   return json(found ?? null, readHeaders(call, reading))
 }
 
-async function nodeServices(call: Call): Promise<Reply> {
+async function nodeServices(call: Call) {
   const reading = await nodeReading(call)
   const services = reading.value?.services ?? []
   if (!reading.value) return json({ Node: null, Services: null }, readHeaders(call, reading))
@@ -186,7 +185,7 @@ async function nodeServices(call: Call): Promise<Reply> {
   return json({ Node: encodeNode(node), Services: isEmpty ? null : new LazyList(services, encodeService) }, readHeaders(call, reading))
 }
 
-async function servicesOfGateway(call: Call): Promise<Reply> {
+async function servicesOfGateway(call: Call) {
   refusePeer(call, 'gateways are local to this cluster')
   if (call.rest === '') throw badRequest('Missing gateway name')
   const reading = await blockingRead(call, () => readTogether(reads => gatewayServices(call.unfiltered, call.rest, reads)))
@@ -194,7 +193,7 @@ async function servicesOfGateway(call: Call): Promise<Reply> {
   return json(new LazyList(readable, encodeGatewayService), readHeaders(call, reading))
 }
 
-function datacenters(call: Call): Reply {
+function datacenters(call: Call) {
   return json([call.agent.config.datacenter], call.read.cached ? cacheHeaders : {})
 }
 

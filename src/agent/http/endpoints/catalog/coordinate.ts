@@ -7,7 +7,7 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
-import { empty, json, metaHeaders, type Reply } from '../../reply.ts'
+import { empty, json, metaHeaders, type RawReply } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
 import { type Call, type Route, route, type CommonCall } from '../../route.ts'
 import { filtered, handlerDemands, named, needsNothing, permission } from '../../needs.ts'
@@ -66,13 +66,13 @@ export function ownCoordinate(call: CommonCall): unknown {
   return encode(Coordinate.shape.coord, coordinateOf(call, call.agent.config.nodeName)!.coord)
 }
 
-function datacenters(call: Call): Reply {
+function datacenters(call: Call) {
   const { servers, config } = call.agent
   const list = servers.list().value.map(({ node }) => encode(Coordinate, { node, segment: '', coord: origin }))
   return json([{ Datacenter: config.datacenter, AreaID: 'wan', Coordinates: list }])
 }
 
-async function nodes(call: Call): Promise<Reply> {
+async function nodes(call: Call) {
   refusePeer(call, shared)
   const reading = await blockingRead(call, () => call.agent.tables.nodes())
   return json(
@@ -81,7 +81,7 @@ async function nodes(call: Call): Promise<Reply> {
   )
 }
 
-async function node(call: Call): Promise<Reply> {
+async function node(call: Call) {
   refusePeer(call, shared)
   if (call.rest === '') throw badRequest('Missing node name')
   const headers = metaHeaders(await blockingRead(call, () => call.unfiltered.nodes()))
@@ -95,7 +95,7 @@ async function node(call: Call): Promise<Reply> {
       )
 }
 
-function update(call: Call): Reply {
+function update(call: Call): RawReply {
   refusePeer(call, shared)
   const coordinate = decodeBody(call.body, Coordinate, { prefix: 'Request decode failed' })
   call.caller.demand('node', 'write', coordinate.node)

@@ -16,7 +16,7 @@ import { encodeInstances } from '../../encoding.ts'
 import { badRequest } from '../../errors.ts'
 import { applyFilter } from '../../filter.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, metaHeaders, type Reply } from '../../reply.ts'
+import { json, metaHeaders } from '../../reply.ts'
 import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { parseBool, type Query } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
@@ -39,8 +39,8 @@ function isStreaming(call: Call): boolean {
 }
 
 /** Builds a handler that lists instances. `setOf` returns the name under which a peer's instances of a service are imported. */
-function instanceList(read: ReadInstances, setOf: (name: string) => string): (call: Call) => Promise<Reply> {
-  return async call => {
+function instanceList(read: ReadInstances, setOf: (name: string) => string) {
+  return async (call: Call) => {
     if (call.rest === '') throw badRequest('Missing service name')
     const select = selectorOf(call.query)
     const streaming = isStreaming(call)
@@ -93,8 +93,8 @@ function checkList(
   missing: string,
   read: (tables: ReadTables, name: string) => Reading<HealthCheck[]>,
   select: (check: HealthCheck, name: string) => boolean,
-): (call: Call) => Promise<Reply> {
-  return async call => {
+) {
+  return async (call: Call) => {
     if (call.rest === '') throw badRequest(missing)
     const { tables } = call.agent
     const peer = call.query.get('peer')
@@ -129,7 +129,7 @@ const ingressList = instanceList(
   name => name,
 )
 
-function ingress(call: Call): Promise<Reply> {
+function ingress(call: Call) {
   if (askedGroup(call) !== '') throw badRequest('ingress gateways are not exported, so ?sg= does not apply to them; leave it out')
   return ingressList(call)
 }

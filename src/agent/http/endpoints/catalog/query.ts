@@ -14,7 +14,7 @@ import { nearNode } from '../../asked-agent.ts'
 import { blockingRead } from '../../blocking.ts'
 import { encodeInstance } from '../../encoding.ts'
 import { LazyList } from '../../json-text.ts'
-import { empty, failedMeta, json, type Reply, text } from '../../reply.ts'
+import { empty, failedMeta, json, text, type RawReply } from '../../reply.ts'
 import { decodeBody, parseBool } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { queryMeta, tagless } from '../kv/txn.ts'
@@ -27,7 +27,7 @@ const decodeTexts = { prefix: 'Request decode failed' } as const
  * Encodes a query, hiding its token from callers without `acl:write`. While ACLs are off the token is always hidden, because every caller
  * then has that permission and the token may matter again later.
  */
-function encodeQuery({ agent, caller }: Call, query: PreparedQuery): unknown {
+function encodeQuery({ agent, caller }: Call, query: PreparedQuery) {
   const isShown = query.token === '' || (agent.resolver.mode !== 'off' && caller.may('acl', 'write'))
   return encode(PreparedQuery, isShown ? query : { ...query, token: hidden })
 }
@@ -55,11 +55,11 @@ function demandWrite({ caller }: Call, query: PreparedQuery): void {
   if (isNamed(query)) caller.demand('query', 'write', query.name)
 }
 
-function notFound(): Reply {
+function notFound(): RawReply {
   return text('Query not found', 404, failedMeta)
 }
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   const reading = await blockingRead(call, () => call.unfiltered.preparedQueries())
   // Leaving out queries without a name does not count as filtered by ACLs.
   const listed = reading.value.filter(each => isNamed(each) || call.caller.may('acl', 'write'))
@@ -67,7 +67,7 @@ async function list(call: Call): Promise<Reply> {
   return json(new LazyList(readable, each => encodeQuery(call, each)), readHeaders(call, reading))
 }
 
-async function create(call: Call): Promise<Reply> {
+async function create(call: Call) {
   const query = decodeBody(call.body, PreparedQuery, decodeTexts)
   if (query.id !== '') throw new MeshError('invalid', 'ID must be empty when creating a new prepared query')
   demandWrite(call, query)
@@ -87,21 +87,21 @@ function idOf(call: Call): string {
   return call.params['id'] ?? ''
 }
 
-async function read(call: Call): Promise<Reply> {
+async function read(call: Call) {
   const id = idOf(call)
   if (id.length !== 36) throw badId()
   const reading = await blockingRead(call, () => call.unfiltered.preparedQuery(id))
   return reading.value ? json([encodeQuery(call, reading.value)], readHeaders(call, reading)) : notFound()
 }
 
-async function update(call: Call): Promise<Reply> {
+async function update(call: Call): Promise<RawReply> {
   const query = decodeBody(call.body, PreparedQuery, decodeTexts)
   demandWrite(call, query)
   await call.agent.queries.update({ ...withoutHidden(query), id: idOf(call) })
   return empty()
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call): Promise<RawReply> {
   await call.agent.queries.delete(idOf(call))
   return empty()
 }
@@ -124,7 +124,7 @@ function connectOf(call: Call): true | undefined {
   return connect || undefined
 }
 
-function execute(call: Call): Reply {
+function execute(call: Call) {
   const limit = limitOf(call)
   const connect = connectOf(call)
   const { queries } = call.agent
@@ -169,13 +169,13 @@ function authorizerOf({ agent }: Call, secretId: string): Authorizer {
 
 /** Encodes an instance. `partition` is set if the instance is in another partition. */
 function encodeNode(instance: CheckServiceNode, partition: string | undefined): unknown {
-  const wire = encodeInstance(instance) as { Node: unknown; Service: unknown; Checks: unknown[] }
+  const wire = encodeInstance(instance)
   const placed = (record: unknown) => (partition ? { ...(record as object), Partition: partition } : record)
   const checks = wire.Checks.map(check => placed(tagless(check, 'ServiceTags')))
   return { ...wire, Node: placed(wire.Node), Service: placed(tagless(wire.Service, 'Tags')), Checks: checks }
 }
 
-function explain(call: Call): Reply {
+function explain(call: Call) {
   const query = call.agent.queries.resolve(idOf(call))
   if (!query) return notFound()
   if (!mayReadQuery(call.caller, query)) {

@@ -27,7 +27,7 @@ import { badRequest } from '../../errors.ts'
 import { applyFilter } from '../../filter.ts'
 import { parseJson } from '../../json.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
+import { json, metaHeaders, noteHeader } from '../../reply.ts'
 import { uintParam } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { type Asked, handlerDemands, permissions } from '../../needs.ts'
@@ -39,7 +39,7 @@ function kindOf(text: string): { kind: ConfigEntryKind } | 'empty' | undefined {
   return absentKinds.has(text) ? 'empty' : undefined
 }
 
-async function write(call: Call): Promise<Reply> {
+async function write(call: Call) {
   const cas = uintParam(call.query, 'cas')
   const parsed = parseJson(call.body)
   if (!parsed.ok) throw badRequest(`Request decoding failed: ${parsed.error}`)
@@ -90,7 +90,7 @@ function checkKeyPair({ certificate, privateKey }: InlineCertificate): void {
   if (!fits) throw new MeshError('invalid', 'tls: private key does not match public key')
 }
 
-async function read(call: Call): Promise<Reply> {
+async function read(call: Call) {
   const { tables } = call.agent
   const slash = call.rest.indexOf('/')
   const kindText = slash === -1 ? call.rest : call.rest.slice(0, slash)
@@ -110,7 +110,12 @@ async function read(call: Call): Promise<Reply> {
   )
   if (reading.value) return json(encodeConfigEntry(reading.value), metaHeaders(reading))
   const message = `Config entry not found for ${JSON.stringify(kindText)} / ${JSON.stringify(name)}`
-  return { kind: 'bytes', status: 404, headers: { ...metaHeaders(reading), 'Content-Type': 'text/plain; charset=utf-8' }, body: message }
+  return {
+    kind: 'bytes',
+    status: 404,
+    headers: { ...metaHeaders(reading), 'Content-Type': 'text/plain; charset=utf-8' },
+    body: message,
+  } as const
 }
 
 /**
@@ -120,7 +125,7 @@ function withoutPeerNames(entry: ConfigEntry, { caller }: Call): ConfigEntry {
   return entry.kind === 'mesh' && entry.peerLimits && !caller.may('mesh', 'read') ? { ...entry, peerLimits: undefined } : entry
 }
 
-async function list(call: Call, known: { kind: ConfigEntryKind } | 'empty' | undefined): Promise<Reply> {
+async function list(call: Call, known: { kind: ConfigEntryKind } | 'empty' | undefined) {
   const { tables } = call.agent
   const reading = await blockingRead<ConfigEntry[]>(
     call,
@@ -139,7 +144,7 @@ async function list(call: Call, known: { kind: ConfigEntryKind } | 'empty' | und
   return json(new LazyList(selected, encodeConfigEntry), metaHeaders(reading))
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call) {
   const slash = call.rest.indexOf('/')
   const name = slash === -1 ? '' : call.rest.slice(slash + 1)
   if (slash < 1 || name === '') throw new MeshError('not-found', 'Must provide both a kind and name to delete')

@@ -8,7 +8,7 @@ import { readHeaders } from '../../catalog-reads.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { parseJson } from '../../json.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { named, permission } from '../../needs.ts'
 
@@ -24,7 +24,7 @@ function overridesOf(call: Call): ChainOverrides | undefined {
   return decoded.value
 }
 
-async function chain(call: Call): Promise<Reply> {
+async function chain(call: Call) {
   if (call.rest === '') throw badRequest('Missing chain name')
   const { agent, rest: service } = call
   const overrides = overridesOf(call)
@@ -45,7 +45,7 @@ async function chain(call: Call): Promise<Reply> {
   return json(answerOf(compiled, address), readHeaders(call, reading, { cacheable: true }))
 }
 
-function answerOf(compiled: CompiledChain, address: string | undefined): unknown {
+function answerOf(compiled: CompiledChain, address: string | undefined) {
   if (!compiled.ok) throw new MeshError('invalid', compiled.problem)
   // A name gets a virtual address when it is first used. Before that, both lists are null.
   const lists = address === undefined ? { auto: null, manual: null } : { auto: [address], manual: [] }

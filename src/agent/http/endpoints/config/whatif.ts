@@ -2,7 +2,6 @@
  * POST /v1/isthmus/whatif: previews a change of config entries without storing it. Unlike `isthmus whatif`, this endpoint runs in the
  * server, so it tests only calls that the changed entries can affect, and fewer of them.
  */
-import * as z from 'zod'
 import { plainText } from '../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
@@ -15,7 +14,7 @@ import { shown } from '../../../../mesh/names/service-name.ts'
 import type { OutcomeJson, WhatIfAnswer } from '../../../../wire/ui-views.ts'
 import { badRequest } from '../../errors.ts'
 import { handlerDemands } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
@@ -25,16 +24,12 @@ import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../lib/time/slices.ts'
 import { withChange } from '../../../../mesh/access/group-removal.ts'
+import { WhatIfRequest } from '../../../../wire/api/config.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
 
-const Change = z.object({
-  write: z.array(z.record(z.string(), z.unknown())).default([]),
-  delete: z.array(z.object({ kind: z.string(), name: z.string() })).default([]),
-})
-
-async function preview({ body, caller, agent, unfiltered }: Call): Promise<Reply> {
-  const change = decodeBody(body, Change, { prefix: 'Request decoding failed' })
+async function preview({ body, caller, agent, unfiltered }: Call) {
+  const change = decodeBody(body, WhatIfRequest, { prefix: 'Request decoding failed' })
   const count = change.write.length + change.delete.length
   if (count === 0 || count > limits.entries) throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
   const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
@@ -116,7 +111,7 @@ export const whatifRoutes: Route[] = [
   route('POST', '/v1/isthmus/whatif', {
     scope: 'partition',
     needs: handlerDemands('what writing or deleting the entries needs'),
-    body: Change,
+    body: WhatIfRequest,
     what: 'lists the calls that would get a different result if config entries were written or deleted',
     isBlocked: prefixes => prefixes.some(prefix => '/v1/config'.startsWith(prefix)),
     handler: preview,

@@ -8,7 +8,7 @@ import { decidingFor, intentionsOf, isPlainAllow, withPartitions, type Intention
 import { parseSpiffeId } from '../../../../mesh/names/spiffe.ts'
 import { entriesTo } from '../../../catalog/entries/intention-entries.ts'
 import { badRequest } from '../../errors.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
@@ -23,7 +23,7 @@ const Request = z.object({
   clientCertSerial: z.string().default(''),
 })
 
-function authorize(call: Call): Reply {
+function authorize(call: Call) {
   const { target, clientCertUri, clientCertSerial } = decodeBody(call.body, Request, { prefix: 'Request decode failed' })
   if (target === '') throw badRequest('Target service must be specified')
   const identity = parseSpiffeId(clientCertUri)

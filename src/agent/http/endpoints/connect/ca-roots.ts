@@ -14,7 +14,7 @@ import { renewalWarning } from '../../../ca/issuer.ts'
 import { isDialer } from '../../../peering/peer-streams.ts'
 import { absentParties, reportRoots, partitionsOf } from '../../access/roots.ts'
 import { permission, permissions } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Route, route, type ServerCall } from '../../route.ts'
 import type { ServerParts } from '../../parts.ts'
@@ -36,7 +36,7 @@ export async function withRootReport(call: ServerCall, change: () => Promise<voi
   return Text ? { ...report, Notes: [...(report.Notes ?? []), { Text, Advice: 'Make sure that the apps reconnect.' }] } : report
 }
 
-function reply({ agent }: ServerCall, change: Partial<KeyReplacement>): Reply {
+function reply<Change extends Partial<KeyReplacement>>({ agent }: ServerCall, change: Change) {
   const { activeRootId, roots } = agent.ca.roots().value
   return json({
     ActiveRootID: activeRootId,
@@ -46,20 +46,20 @@ function reply({ agent }: ServerCall, change: Partial<KeyReplacement>): Reply {
   } satisfies RootChange)
 }
 
-async function rotate(call: ServerCall): Promise<Reply> {
+async function rotate(call: ServerCall) {
   const { dryRun } = decodeBody(call.body, RotateRequest, decoding)
   const Access = await withRootReport(call, () => call.agent.ca.rotate(dryRun))
   return reply(call, dryRun ? { Absent: absentParties(clusterOf(call)) } : { Access })
 }
 
-async function drop(call: ServerCall): Promise<Reply> {
+async function drop(call: ServerCall) {
   const { active, dryRun } = decodeBody(call.body, DropRequest, decoding)
   const Dropped = (await call.agent.ca.dropRoots(active, dryRun)).map(root => root.id)
   if (dryRun) return reply(call, { Dropped, Absent: absentParties(clusterOf(call)) })
   return reply(call, { Dropped, Access: await reportRoots(clusterOf(call), true, Date.now(), call.signal) })
 }
 
-async function replaceKeys(call: ServerCall): Promise<Reply> {
+async function replaceKeys(call: ServerCall) {
   const { dryRun } = decodeBody(call.body, RotateRequest, decoding)
   const cluster = clusterOf(call)
   const dropped = await cluster.ca.dropRoots(true, true)

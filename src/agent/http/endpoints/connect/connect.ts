@@ -9,10 +9,11 @@ import { blockingRead, waitParams } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { noLeader } from '../../other-servers.ts'
 import { parseJson } from '../../json.ts'
-import { bytes, empty, json, metaHeaders, type Reply } from '../../reply.ts'
+import { bytes, empty, json, metaHeaders } from '../../reply.ts'
 import { parseBool } from '../../request.ts'
 import { type Call, type Route, route, type ServerCall } from '../../route.ts'
 import { accessHeaders } from '../../../../wire/access-report.ts'
+import type { RootJson } from '../../../../wire/api/connect.ts'
 import { caNotRelayed, caRootRoutes, withRootReport } from './ca-roots.ts'
 import { named, needsNothing, permission } from '../../needs.ts'
 import { marksOf } from '../proxies/record-holder.ts'
@@ -21,7 +22,7 @@ export function requireConnect(call: Call): void {
   if (!call.agent.config.connectEnabled) throw new MeshError('invalid', 'Connect must be enabled in order to use this endpoint')
 }
 
-function encodeRoot(root: CaRoot): unknown {
+function encodeRoot(root: CaRoot): RootJson {
   return {
     ID: root.id,
     Name: root.name,
@@ -40,7 +41,7 @@ function encodeRoot(root: CaRoot): unknown {
   }
 }
 
-async function roots(call: Call): Promise<Reply> {
+async function roots(call: Call) {
   requireConnect(call)
   const pem = call.query.has('pem') ? parseBool(call.query.get('pem')) : false
   if (pem === undefined) throw badRequest("The 'pem' query parameter must be a boolean value")
@@ -53,7 +54,7 @@ async function roots(call: Call): Promise<Reply> {
 }
 
 /** Returns the same certificate until it is due for renewal or the active root changes. Either event increases the certificate's index. */
-async function leaf(call: Call): Promise<Reply> {
+async function leaf(call: Call) {
   requireConnect(call)
   if (call.rest === '') throw badRequest('Missing service name')
   const { ca } = call.agent
@@ -86,12 +87,12 @@ function goTime(ms: number): string {
   return `${new Date(ms).toISOString().slice(0, 19)}Z`
 }
 
-function configuration(call: Call): Reply {
+function configuration(call: Call) {
   requireConnect(call)
   return json(encode(CaConfiguration, call.agent.ca.configuration()))
 }
 
-async function configure(call: ServerCall): Promise<Reply> {
+async function configure(call: ServerCall) {
   requireConnect(call)
   const parsed = parseJson(call.body)
   if (!parsed.ok) throw badRequest(`Request decode failed: ${parsed.error}`)

@@ -1,38 +1,10 @@
 /** Request bodies of /v1/connect/intentions, and the names of source and destination in its parameters. */
-import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { isObject } from '../../../../lib/shape.ts'
-import { type IntentionSource, JwtRequirement, Permission } from '../../../../mesh/config/intention-entry.ts'
+import type { IntentionSource } from '../../../../mesh/config/intention-entry.ts'
 import type { Query } from '../../request.ts'
 import { otherPartition } from '../../../../mesh/names/partition-name.ts'
-
-/** The body of an intention write. Fields that Consul computes itself, or takes from the config entry, are accepted and ignored. */
-export const IntentionRequest = z.object({
-  id: z.string().optional(),
-  description: z.string().optional(),
-  sourceNs: z.string().optional(),
-  sourceName: z.string().optional(),
-  sourcePartition: z.string().optional(),
-  destinationNs: z.string().optional(),
-  destinationName: z.string().optional(),
-  destinationPartition: z.string().optional(),
-  sourcePeer: z.string().optional(),
-  sourceSamenessGroup: z.string().optional(),
-  sourceType: z.string().optional(),
-  action: z.string().optional(),
-  permissions: z.array(Permission).optional(),
-  jwt: JwtRequirement.optional(),
-  meta: z.record(z.string(), z.string()).nullable().optional(),
-  defaultAddr: z.string().optional(),
-  defaultPort: z.number().optional(),
-  precedence: z.number().optional(),
-  createdAt: z.string().optional(),
-  updatedAt: z.string().optional(),
-  hash: z.string().nullable().optional(),
-  createIndex: z.number().optional(),
-  modifyIndex: z.number().optional(),
-})
-export type IntentionRequest = z.infer<typeof IntentionRequest>
+import type { IntentionRequest } from '../../../../wire/api/connect.ts'
 
 /** The source as stored in a config entry. Its precedence is computed when it is written. */
 export function sourceOf(request: IntentionRequest, name: string, partition: string | undefined): IntentionSource {

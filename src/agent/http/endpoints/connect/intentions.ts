@@ -17,9 +17,9 @@ import { readHeaders } from '../../catalog-reads.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { applyFilter } from '../../filter.ts'
-import { IntentionRequest, parseIntentionName, sourceOf, type IntentionName } from './intention-request.ts'
+import { parseIntentionName, sourceOf, type IntentionName } from './intention-request.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, noteHeader, metaHeaders, type Reply } from '../../reply.ts'
+import { json, noteHeader, metaHeaders } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { requireConnect } from './connect.ts'
@@ -29,6 +29,7 @@ import { observedServices } from '../../../catalog/observed-services.ts'
 import { callingPartitions } from '../../../catalog/partition-exports.ts'
 import { droppedFieldNotes } from '../../../../mesh/validation/dropped-fields.ts'
 import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
+import { IntentionRequest } from '../../../../wire/api/connect.ts'
 
 const kind = 'service-intentions'
 const decodeTexts = { prefix: 'Failed to decode request body' } as const
@@ -46,7 +47,7 @@ function demandRead(call: Call, intention: Intention): void {
   if (!mayRead(call.caller, intention)) call.caller.demand('intention', 'read', intention.destinationName)
 }
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   requireConnect(call)
   const reading = await blockingRead(call, () => call.unfiltered.configEntries(kind), { kind: 'config' })
   const readable = call.caller.only(listIntentions(reading.value.map(asWritten)), each => mayRead(call.caller, each))
@@ -92,7 +93,7 @@ function isSource(each: Sources[number], { name, partition }: IntentionName): bo
   return each.name === name && !each.peer && !each.samenessGroup && each.partition === partition
 }
 
-function exactGet(call: Call): Reply {
+function exactGet(call: Call) {
   const source = nameParam(call, 'source', true)
   const destination = nameParam(call, 'destination')
   const { name: sourceName, peer: sourcePeer, partition: sourcePartition } = source
@@ -131,7 +132,7 @@ async function edit(call: Call, destination: string, change: (sources: Sources) 
   )
 }
 
-async function exactPut(call: Call): Promise<Reply> {
+async function exactPut(call: Call) {
   const named = nameParam(call, 'source')
   const destination = nameParam(call, 'destination')
   const request = decodeBody(call.body, IntentionRequest, decodeTexts)
@@ -174,7 +175,7 @@ function legacyOf(source: Sources[number]): Partial<Sources[number]> {
   return { legacyId: source.legacyId, legacyCreateTime: source.legacyCreateTime, legacyUpdateTime: new Date().toISOString() }
 }
 
-async function exactDelete(call: Call): Promise<Reply> {
+async function exactDelete(call: Call) {
   const source = nameParam(call, 'source')
   const destination = nameParam(call, 'destination')
   const notes = await edit(call, destination.name, sources => {
@@ -184,7 +185,7 @@ async function exactDelete(call: Call): Promise<Reply> {
   return json(true, noteHeader(notes))
 }
 
-async function match(call: Call): Promise<Reply> {
+async function match(call: Call) {
   const by = call.query.get('by')
   if (by === '') throw new MeshError('invalid', "required query parameter 'by' not set")
   if (by !== 'source' && by !== 'destination') throw new MeshError('invalid', "'by' parameter must be one of 'source' or 'destination'")
@@ -205,7 +206,7 @@ async function match(call: Call): Promise<Reply> {
   return json(Object.fromEntries(reading.value), readHeaders(call, reading, { cacheable: true }))
 }
 
-function check(call: Call): Reply {
+function check(call: Call) {
   const source = nameParam(call, 'source')
   const destination = nameParam(call, 'destination')
   const type = call.query.get('source-type') || 'consul'
@@ -222,7 +223,7 @@ function check(call: Call): Reply {
   return json({ Allowed: callers.includes(partition) && isConnectionAllowed(entries, source.name, destination.name, 'deny', partition) })
 }
 
-async function create(call: Call): Promise<Reply> {
+async function create(call: Call) {
   const request = decodeBody(call.body, IntentionRequest, decodeTexts)
   if (request.id) throw badRequest('ID must be empty when creating a new intention')
   refuseNamespaces(request)
@@ -288,14 +289,14 @@ function byId(call: Call): Intention | undefined {
   return findById(call)
 }
 
-function getById(call: Call): Reply {
+function getById(call: Call) {
   const found = byId(call)
   if (!found) throw new MeshError('not-found', 'Intention not found')
   demandRead(call, found)
   return json(encodeIntention(call, found))
 }
 
-async function putById(call: Call): Promise<Reply> {
+async function putById(call: Call) {
   const found = byId(call)
   const request = decodeBody(call.body, IntentionRequest, decodeTexts)
   refuseNamespaces(request)
@@ -319,7 +320,7 @@ async function putById(call: Call): Promise<Reply> {
   return json({ ID: id })
 }
 
-async function deleteById(call: Call): Promise<Reply> {
+async function deleteById(call: Call) {
   const found = byId(call)
   if (!found) throw new MeshError('invalid', `Cannot delete non-existent intention: '${call.rest}'`)
   const notes = await edit(call, found.destinationName, sources => sources.filter(each => each.legacyId !== found.id))

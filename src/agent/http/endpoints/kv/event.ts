@@ -9,25 +9,14 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { ChangeSignal } from '../../../lib/change-signal.ts'
 import { systemClock } from '../../../../lib/clock.ts'
 import { compileRegex } from '../../../../mesh/filter/filter.ts'
+import type { UserEvent } from '../../../../wire/api/kv.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { waitParams } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { refusePeer } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { filtered, named, permission } from '../../needs.ts'
-
-interface UserEvent {
-  ID: string
-  Name: string
-  /** The payload in base64. */
-  Payload: string | null
-  NodeFilter: string
-  ServiceFilter: string
-  TagFilter: string
-  Version: number
-  LTime: number
-}
 
 const maxEvents = 256
 const maxPayloadBytes = 512
@@ -73,7 +62,7 @@ function filterParam(call: Call, name: string): string {
   return text
 }
 
-async function fire(call: Call): Promise<Reply> {
+async function fire(call: Call) {
   refusePeer(call, shared)
   if (call.rest === '') throw badRequest('Missing name')
   const [NodeFilter, ServiceFilter, TagFilter] = filters.map(([name]) => filterParam(call, name)) as [string, string, string]
@@ -118,7 +107,7 @@ function indexOf(events: readonly UserEvent[]): bigint {
   return bytes.readBigUInt64BE(0) ^ bytes.readBigUInt64BE(8) || 1n
 }
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   refusePeer(call, shared)
   const name = call.query.get('name')
   const wanted = filters.map(([param, field]) => [field, filterParam(call, param)] as const).filter(([, text]) => text !== '')

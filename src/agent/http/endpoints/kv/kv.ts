@@ -5,7 +5,7 @@ import { blockingRead } from '../../blocking.ts'
 import { encodeKvRecord } from '../../encoding.ts'
 import { badRequest } from '../../errors.ts'
 import { LazyList } from '../../json-text.ts'
-import { bytes, empty, json, metaHeaders, type Reply } from '../../reply.ts'
+import { bytes, empty, json, metaHeaders } from '../../reply.ts'
 import { type Query, refusePeer, uint64Param, uintParam } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { type Asked, named, permission, permissions } from '../../needs.ts'
@@ -13,7 +13,7 @@ import { forEachInSlices } from '../../../../lib/time/slices.ts'
 
 const shared = 'the key-value store is not shared between peers'
 
-async function get(call: Call): Promise<Reply> {
+async function get(call: Call) {
   refusePeer(call, shared)
   if (call.query.has('keys')) return keys(call)
   const recurse = call.query.has('recurse')
@@ -30,18 +30,18 @@ async function get(call: Call): Promise<Reply> {
 }
 
 /** Returns a value as raw bytes, with headers that prevent browsers from running it as a page. */
-function raw(record: KvRecord, reading: Reading<unknown>): Reply {
+function raw(record: KvRecord, reading: Reading<unknown>) {
   const headers = { ...metaHeaders(reading), 'X-Content-Type-Options': 'nosniff', 'Content-Security-Policy': 'sandbox' }
   return bytes(Buffer.from(record.value ?? '', 'base64'), 'text/plain', headers)
 }
 
-async function keys(call: Call): Promise<Reply> {
+async function keys(call: Call) {
   const reading = await blockingRead(call, () => call.agent.tables.kvList(call.rest), { kind: 'kv' })
   const separator = call.query.get('separator') || call.query.get('seperator')
   const found = new Set<string>()
   await forEachInSlices(reading.value, record => found.add(collapsed(record.key, call.rest.length, separator)))
   if (found.size === 0 && call.rest !== '') return empty(metaHeaders(reading), 404)
-  return json(new LazyList(found), metaHeaders(reading))
+  return json(new LazyList(found, name => name), metaHeaders(reading))
 }
 
 function collapsed(key: string, prefixLength: number, separator: string): string {
@@ -57,7 +57,7 @@ function refuseConflicts(query: Query, names: readonly string[]): void {
   throw badRequest(`Conflicting flags: ${given.map(name => `${name}=${encodeURIComponent(query.get(name))}`).join('&')}`)
 }
 
-async function put(call: Call): Promise<Reply> {
+async function put(call: Call) {
   refusePeer(call, shared)
   if (call.rest === '') throw badRequest('Missing key name')
   refuseConflicts(call.query, ['acquire', 'cas', 'release'])
@@ -67,7 +67,7 @@ async function put(call: Call): Promise<Reply> {
   return json(await call.agent.kv.put(call.rest, call.body, { flags, cas, acquire: session('acquire'), release: session('release') }))
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call) {
   refusePeer(call, shared)
   const recurse = call.query.has('recurse')
   if (call.rest === '' && !recurse) throw badRequest('Missing key name')

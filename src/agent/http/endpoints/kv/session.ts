@@ -1,36 +1,24 @@
 /** /v1/session: sessions, which hold locks in the key-value store. Unknown members of a request are ignored, as in Consul. */
-import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { livenessId } from '../../../catalog/liveness-check.ts'
-import { duration, encode } from '../../../../lib/shape.ts'
-import { ServiceCheck, Session, sessionLimits } from '../../../../mesh/catalog/session.ts'
+import { encode } from '../../../../lib/shape.ts'
+import { Session } from '../../../../mesh/catalog/session.ts'
+import { SessionRequest } from '../../../../wire/api/kv.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, metaHeaders, type Reply } from '../../reply.ts'
+import { json, metaHeaders } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { type Asked, filtered, handlerDemands, permission } from '../../needs.ts'
-
-const SessionRequest = z.looseObject({
-  name: z.string().default(''),
-  node: z.string().default(''),
-  lockDelayMs: duration('LockDelay').default(sessionLimits.defaultLockDelayMs),
-  behavior: z.string().default(''),
-  ttl: z.string().default(''),
-  nodeChecks: z.array(z.string()).optional(),
-  serviceChecks: z.array(ServiceCheck).nullable().default(null),
-  /** Former name of `nodeChecks`. */
-  checks: z.array(z.string()).optional(),
-})
 
 const shared = 'sessions are not shared between peers'
 /** A numeric LockDelay below this is in seconds, for old clients; otherwise in nanoseconds. */
 const secondsBelow = 1000
 const nanosecondMs = 1e-6
 
-async function create(call: Call): Promise<Reply> {
+async function create(call: Call) {
   refusePeer(call, shared)
   const request = decodeBody(call.body.length === 0 ? Buffer.from('{}') : call.body, SessionRequest, { prefix: 'Request decode failed' })
   const node = request.node || askedNode(call)
@@ -48,13 +36,13 @@ async function create(call: Call): Promise<Reply> {
   return json({ ID: id })
 }
 
-async function destroy(call: Call): Promise<Reply> {
+async function destroy(call: Call) {
   refusePeer(call, shared)
   await call.agent.sessions.destroy(idOf(call))
   return json(true)
 }
 
-function renew(call: Call): Reply {
+function renew(call: Call) {
   refusePeer(call, shared)
   const session = call.agent.sessions.renew(idOf(call))
   if (!session) throw new MeshError('not-found', `Session id '${call.rest}' not found`)
@@ -66,20 +54,20 @@ function idOf(call: Call): string {
   return call.rest
 }
 
-async function info(call: Call): Promise<Reply> {
+async function info(call: Call) {
   refusePeer(call, shared)
   const id = idOf(call)
   const reading = await blockingRead(call, () => call.agent.tables.session(id))
   return json(reading.value ? [encode(Session, reading.value)] : [], metaHeaders(reading))
 }
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   refusePeer(call, shared)
   const reading = await blockingRead(call, () => call.agent.tables.sessions())
   return json(new LazyList(reading.value, each => encode(Session, each)), metaHeaders(reading))
 }
 
-async function ofNode(call: Call): Promise<Reply> {
+async function ofNode(call: Call) {
   refusePeer(call, shared)
   if (call.rest === '') throw badRequest('Missing node name')
   const node = call.rest.toLowerCase()

@@ -7,12 +7,13 @@ import { encode } from '../../../../lib/shape.ts'
 import { HealthCheck } from '../../../../mesh/catalog/check.ts'
 import { Node } from '../../../../mesh/catalog/node.ts'
 import { NodeService } from '../../../../mesh/catalog/service.ts'
+import type { QueryMeta } from '../../../../wire/api/json.ts'
 import type { Operation, Outcome, TransactionResult } from '../../../kv/transactions.ts'
 import { encodeKvRecord, encodeService } from '../../encoding.ts'
 import { badRequest } from '../../errors.ts'
 import { httpLimits } from '../../limits.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
@@ -51,7 +52,7 @@ const maxFlags = 2n ** 64n - 1n
 const readVerbs = new Set(['get', 'get-or-empty', 'get-tree', 'check-index', 'check-session', 'check-not-exists'])
 const writeVerbs = new Set(['set', 'cas', 'lock', 'unlock', 'delete', 'delete-cas', 'delete-tree'])
 
-async function txn(call: Call): Promise<Reply> {
+async function txn(call: Call) {
   refusePeer(call, 'transactions are not shared between peers')
   const ops = decodeBody(call.body, Body, { prefix: 'Failed to parse body' })
   if (ops.length > httpLimits.txnOps) {
@@ -98,7 +99,7 @@ function admittedOperation(call: Call, operation: Operation): Operation {
 }
 
 /** Query metadata as Consul includes it in some response bodies. */
-export function queryMeta(consistency: string, index = 1, filtered = false): Record<string, unknown> {
+export function queryMeta(consistency: string, index = 1, filtered = false): QueryMeta {
   return {
     Index: index,
     LastContact: 0,

@@ -39,6 +39,6 @@ export const auditRoutes: Route[] = [
     needs: permissions(readsAudit),
     what: 'the audit log: changes of peerings, config entries, ACLs and the CA, oldest first',
     takes: ['kind', 'name', 'after', 'limit'],
-    handler: async call => encodedJson(JSON.stringify(await auditRecords(call)), { 'Cache-Control': 'no-store' }),
+    handler: async call => encodedJson<AuditRecord[]>(JSON.stringify(await auditRecords(call)), { 'Cache-Control': 'no-store' }),
   }),
 ]

@@ -8,16 +8,16 @@ import type { Tables } from '../../../catalog/tables/tables.ts'
 import { cutOffMs } from '../../../catalog/tables/table-feed.ts'
 import { permission } from '../../needs.ts'
 import { type ServerParts, consulVersion } from '../../parts.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody, uintParam } from '../../request.ts'
 import { type Route, route, type ServerCall } from '../../route.ts'
 import { addressOf } from './status.ts'
 
-function read(call: ServerCall): Reply {
+function read(call: ServerCall) {
   return json(encode(AutopilotSettings, call.agent.autopilot.read()))
 }
 
-async function write(call: ServerCall): Promise<Reply> {
+async function write(call: ServerCall) {
   const cas = uintParam(call.query, 'cas')
   const settings = decodeBody(call.body, AutopilotSettings, { prefix: 'Error parsing autopilot config' })
   return json(await call.agent.autopilot.write(settings, cas))
@@ -91,7 +91,7 @@ export async function clusterHealth(agent: HealthParts): Promise<ClusterHealth> 
   }
 }
 
-async function health(call: ServerCall): Promise<Reply> {
+async function health(call: ServerCall) {
   const { isHealthy, failureTolerance, servers } = await clusterHealth(call.agent)
   const list = servers.map(({ server, isAlive, isHealthy, isLeader, lastContact, lastIndex }) => ({
     ID: server.id,
@@ -110,7 +110,7 @@ async function health(call: ServerCall): Promise<Reply> {
   return json({ Healthy: isHealthy, FailureTolerance: failureTolerance, Servers: list })
 }
 
-async function state(call: ServerCall): Promise<Reply> {
+async function state(call: ServerCall) {
   const { isHealthy, failureTolerance, servers, storeMembers } = await clusterHealth(call.agent)
   const list = servers.map(({ server, isAlive, isHealthy, isLeader, lastContact, lastIndex }) => ({
     ID: server.id,
@@ -135,7 +135,6 @@ async function state(call: ServerCall): Promise<Reply> {
     Servers: Object.fromEntries(list.map(each => [each.ID, each])),
     Leader: servers.find(each => each.isLeader)?.server.id ?? '',
     Voters: list.map(each => each.ID),
-    // `StoreMembers` is an addition to Consul's response.
     ...(storeMembers && {
       StoreMembers: storeMembers.map(({ name, address, isHealthy, problem, stray }) => ({
         Name: name,

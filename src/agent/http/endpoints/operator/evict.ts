@@ -16,7 +16,7 @@ import { reportOf } from '../../access/report.ts'
 import { accessRules } from '../../access/rules.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
@@ -45,7 +45,7 @@ const envoyConnections = {
   Advice: 'To end them, restart that Envoy.',
 }
 
-async function evict(call: Call): Promise<Reply> {
+async function evict(call: Call) {
   const { name, dryRun } = decodeBody(call.body, EvictRequest, { prefix: 'Request decode failed' })
   const { agent, unfiltered: tables } = call
   if (!agent.resolver.deniesByDefault)

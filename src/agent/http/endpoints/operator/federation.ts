@@ -3,7 +3,7 @@
  * separate.
  */
 import { blockingRead } from '../../blocking.ts'
-import { json, metaHeaders, type Reply, text } from '../../reply.ts'
+import { json, metaHeaders, text } from '../../reply.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { queryMeta } from '../kv/txn.ts'
 import { filtered, permission } from '../../needs.ts'
@@ -21,18 +21,18 @@ async function headers(call: Call): Promise<Record<string, string>> {
   return metaHeaders(await blockingRead(call, () => ({ value: undefined, index, topics: [] })))
 }
 
-async function one(call: Call): Promise<Reply> {
+async function one(call: Call) {
   if (call.rest === '') return text('Missing datacenter name', 400)
   const meta = await headers(call)
   if (call.rest !== call.agent.config.datacenter) return text('', 404, meta)
   return json({ State: stateOf(call), ...queryMeta('', index) }, meta)
 }
 
-async function all(call: Call): Promise<Reply> {
+async function all(call: Call) {
   return json([stateOf(call)], await headers(call))
 }
 
-async function meshGateways(call: Call): Promise<Reply> {
+async function meshGateways(call: Call) {
   return json({}, await headers(call))
 }
 

@@ -1,13 +1,11 @@
 /** /v1/operator/join-token: tokens with which agents of other hosts join this cluster, or workloads enrol. Only the answer to a creation contains a secret. */
-import * as z from 'zod'
 import { isEarly } from '../../../../lib/time/expiry.ts'
-import { duration } from '../../../../lib/shape.ts'
 import { AclToken } from '../../../../mesh/acl/records.ts'
 import { storedIdentities } from '../../../acl/grants.ts'
 import type { JoinToken, JoinTokenRequest } from '../../../members/join-tokens.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
-import { empty, json, type Reply } from '../../reply.ts'
+import { empty, json, type RawReply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { partitionMember } from '../agent/agent-service.ts'
@@ -15,20 +13,13 @@ import { demandNewHost, enrolRoute } from '../proxies/enrolment.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { peerNamePattern } from '../../../../mesh/names/service-name.ts'
-
-const CreateRequest = z.object({
-  ttlMs: duration('TTL').optional(),
-  uses: z.number().int().optional(),
-  node: z.string().max(256).optional(),
-  services: z.array(z.string()).max(64).optional(),
-  host: z.string().max(63).optional(),
-})
+import { CreateJoinToken, type JoinTokenJson } from '../../../../wire/api/operator.ts'
 
 /** Creating a workload's join token needs `acl:write`, because the workload exchanges it for an ACL token. */
 const writeAcl = { resource: 'acl', access: 'write', always: true } as const
 
-async function create(call: Call): Promise<Reply> {
-  const request = decodeBody(call.body, CreateRequest, { prefix: 'Request decode failed' })
+async function create(call: Call) {
+  const request = decodeBody(call.body, CreateJoinToken, { prefix: 'Request decode failed' })
   const { nodes } = call.agent
   const workload =
     request.host === undefined ? request.services && workloadOf(request.services, call) : hostOf(request.host, request.uses, call)
@@ -56,23 +47,23 @@ function hostOf(host: string, uses: number | undefined, call: Call): JoinTokenRe
   return { ...workload, host }
 }
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   return json((await call.agent.nodes.joinTokens.list()).map(token => shown(token, call)))
 }
 
-async function revoke(call: Call): Promise<Reply> {
+async function revoke(call: Call): Promise<RawReply> {
   await call.agent.nodes.joinTokens.revoke(call.params['id'] ?? '')
   return empty()
 }
 
-async function reinstate(call: Call): Promise<Reply> {
+async function reinstate(call: Call) {
   const { nodes } = call.agent
   const token = await nodes.joinTokens.reinstate(call.params['id'] ?? '', ({ services }) => services && call.caller.demandAll([writeAcl]))
   await nodes.openIfNeeded()
   return json(shown(token, call))
 }
 
-function shown({ id, node, services, host, uses, used, createdAt, expiresAt, hasExpired }: JoinToken, { agent }: Call): object {
+function shown({ id, node, services, host, uses, used, createdAt, expiresAt, hasExpired }: JoinToken, { agent }: Call): JoinTokenJson {
   const date = (ms: number) => new Date(ms).toISOString()
   return {
     ID: id,
@@ -98,7 +89,7 @@ export const joinTokenRoutes: Route[] = [
   route('POST', '/v1/operator/join-token', {
     scope: 'partition',
     needs: permission('operator', 'write'),
-    body: CreateRequest,
+    body: CreateJoinToken,
     what: 'creates a token with which agents of other hosts join this cluster',
     handler: create,
     localOnly,

@@ -1,31 +1,15 @@
 /** GET /v1/agent/members: lists the servers and client agents in the format of Consul's gossip members. */
-import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
+import { Member } from '../../../../wire/api/agent.ts'
 import { badRequest } from '../../errors.ts'
 import { applyFilter } from '../../filter.ts'
 import { consulVersion, type AgentFacts } from '../../parts.ts'
 import { LazyList } from '../../json-text.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import type { Call, CommonCall } from '../../route.ts'
 import { portOf, serverPort } from './status.ts'
-
-export const Member = z.object({
-  name: z.string(),
-  addr: z.string(),
-  port: z.number(),
-  tags: z.record(z.string(), z.string()),
-  status: z.number(),
-  protocolMin: z.number(),
-  protocolMax: z.number(),
-  protocolCur: z.number(),
-  delegateMin: z.number(),
-  delegateMax: z.number(),
-  delegateCur: z.number(),
-})
-
-type Member = z.infer<typeof Member>
 
 const protocol = { protocolMin: 1, protocolMax: 5, protocolCur: 2, delegateMin: 2, delegateMax: 5, delegateCur: 4 }
 const versions = { vsn: '2', vsn_max: '3', vsn_min: '2' }
@@ -115,7 +99,7 @@ function joinedMember({ id, name, address, state }: JoinedMember, { datacenter, 
   }
 }
 
-export async function members(call: Call): Promise<Reply> {
+export async function members(call: Call) {
   const wan = call.query.has('wan')
   const segment = call.query.get('segment')
   if (wan && segment !== '' && segment !== '_all') throw badRequest('Cannot provide a segment with wan=true')

@@ -12,14 +12,14 @@ import { noLeader } from '../../other-servers.ts'
 import { readHeaders } from '../../catalog-reads.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json, type RawReply } from '../../reply.ts'
 import { type Route, route, type ServerCall } from '../../route.ts'
 import { autopilotRoutes, serverStates } from './autopilot.ts'
 import { addressOf } from './status.ts'
 import { queryMeta } from '../kv/txn.ts'
 import { permission } from '../../needs.ts'
 
-async function raftConfiguration(call: ServerCall): Promise<Reply> {
+async function raftConfiguration(call: ServerCall) {
   const { servers } = call.agent
   const states = await serverStates(call.agent)
   const { leader } = servers
@@ -35,7 +35,7 @@ async function raftConfiguration(call: ServerCall): Promise<Reply> {
   return json({ Servers: list, Index: 0 })
 }
 
-function removePeer(call: ServerCall): Reply {
+function removePeer(call: ServerCall): RawReply {
   const [id, address] = [call.query.get('id'), call.query.get('address')]
   if (id === '' && address === '') {
     throw badRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
@@ -52,7 +52,7 @@ function removePeer(call: ServerCall): Reply {
 }
 
 /** Transfers leadership. Responds once the other server is the leader, or after `transferMs`. */
-async function transferLeader(call: ServerCall): Promise<Reply> {
+async function transferLeader(call: ServerCall) {
   const { servers } = call.agent
   const id = call.query.get('id')
   const others = servers.list().value.filter(each => each.id !== servers.own.id)
@@ -69,7 +69,7 @@ async function transferLeader(call: ServerCall): Promise<Reply> {
 const transferMs = 3000
 
 /** Always refused: there is no gossip, so there are no encryption keys. */
-function keyring(call: ServerCall): Reply {
+function keyring(call: ServerCall): RawReply {
   const { nodeName, datacenter } = call.agent.config
   throw new MeshError(
     'invalid',
@@ -97,7 +97,7 @@ function allPartitions(ofDefault: Tables, reads: ReadSet): Tables[] {
   return [ofDefault, ...others]
 }
 
-async function usage(call: ServerCall): Promise<Reply> {
+async function usage(call: ServerCall) {
   const { config } = call.agent
   const reading = await blockingRead(call, () => readTogether(reads => allPartitions(call.unfiltered, reads)))
   const all = reading.value

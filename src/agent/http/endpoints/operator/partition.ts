@@ -1,5 +1,4 @@
 /** /v1/partition(s): the admin partitions of the cluster. A token without operator:read sees only those in which it has rights. */
-import * as z from 'zod'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { Partition } from '../../../../mesh/names/partition.ts'
@@ -9,15 +8,13 @@ import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, handlerDemands, permission } from '../../needs.ts'
 import { mayEnter } from '../../partition-choice.ts'
-import { empty, json, metaHeaders, type Reply, noteHeader } from '../../reply.ts'
+import { empty, json, metaHeaders, noteHeader, type RawReply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { foreignGrants } from '../../../diagnostics/orphaned-access.ts'
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
 import { listed } from '../../../../lib/text/listed.ts'
-
-/** Also accepts fields that clients send back from a read. `DisableGossip` is ignored, because there is no gossip. */
-const Request = Partition.extend({ deletedAt: z.string().nullable().optional(), disableGossip: z.boolean().optional() })
+import { PartitionRequest } from '../../../../wire/api/operator.ts'
 const decoding = { prefix: 'Partition decoding failed' } as const
 
 function recordsOf(call: Call): PartitionRecords {
@@ -36,7 +33,7 @@ function visible(call: Call): Reading<Partition[]> {
   return { ...reading, value, index: Math.max(1, ...value.map(each => each.modifyIndex)) }
 }
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   const reading = await blockingRead(call, () => visible(call))
   return json(
     reading.value.map(each => encode(Partition, each)),
@@ -44,19 +41,19 @@ async function list(call: Call): Promise<Reply> {
   )
 }
 
-async function read(call: Call): Promise<Reply> {
+async function read(call: Call) {
   const name = nameOf(call)
   const hasContents = call.query.has('contents')
   if (hasContents || !mayEnter(call, name)) call.caller.demand('operator', 'read')
   const { value, index } = recordsOf(call).read(name)
   if (!value) throw new MeshError('not-found', missingPartition(name))
-  const wire = encode(Partition, value) as object
+  const wire = encode(Partition, value)
   if (!hasContents) return json(wire, metaHeaders({ index }))
   return json({ ...wire, Contents: await recordsOf(call).contents(name) }, metaHeaders({ index }))
 }
 
-async function create(call: Call): Promise<Reply> {
-  const { name, description } = decodeBody(call.body, Request, decoding)
+async function create(call: Call) {
+  const { name, description } = decodeBody(call.body, PartitionRequest, decoding)
   if (name === '') throw badRequest('Must specify a Name for the partition')
   return json(encode(Partition, await recordsOf(call).create(name, description)), noteHeader(inheritanceNotes(call, name)))
 }
@@ -72,13 +69,13 @@ function inheritanceNotes(call: Call, name: string): string[] {
   return granting.length === 0 ? [] : [`exports or intentions in ${listed(granting)} already give access to the partition ${name}`]
 }
 
-async function update(call: Call): Promise<Reply> {
-  const { name, description } = decodeBody(call.body, Request, decoding)
+async function update(call: Call) {
+  const { name, description } = decodeBody(call.body, PartitionRequest, decoding)
   if (name !== '' && name !== call.rest) throw badRequest('Partition Name in URL and payload do not match; a partition cannot be renamed')
   return json(encode(Partition, await recordsOf(call).update(nameOf(call), description)))
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call): Promise<RawReply> {
   await recordsOf(call).delete(nameOf(call), call.query.has('force') && call.query.get('force') !== 'false')
   return empty()
 }
@@ -98,7 +95,7 @@ export const partitionRoutes: Route[] = [
     what: 'lists admin partitions',
     handler: list,
   }),
-  route('PUT', '/v1/partition', { needs: writes, body: Request, what: 'creates an admin partition', handler: create }),
+  route('PUT', '/v1/partition', { needs: writes, body: PartitionRequest, what: 'creates an admin partition', handler: create }),
   route('GET', '/v1/partition/*', {
     scope: 'own',
     needs: handlerDemands('operator:read, or any right in the partition'),
@@ -106,7 +103,12 @@ export const partitionRoutes: Route[] = [
     what: 'returns an admin partition; ?contents with counts of its contents',
     handler: read,
   }),
-  route('PUT', '/v1/partition/*', { needs: writes, body: Request, what: 'changes the description of a partition', handler: update }),
+  route('PUT', '/v1/partition/*', {
+    needs: writes,
+    body: PartitionRequest,
+    what: 'changes the description of a partition',
+    handler: update,
+  }),
   route('DELETE', '/v1/partition/*', {
     needs: writes,
     takes: ['force'],

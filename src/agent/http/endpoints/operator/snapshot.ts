@@ -10,7 +10,7 @@ import type { RestoreReport } from '../../../../wire/access-report.ts'
 import { watchFiles } from '../../access/restored-files.ts'
 import { watchRestore } from '../../access/restore.ts'
 import { isEarlierCommand } from '../../earlier-command.ts'
-import { empty, json, metaHeaders, text, type Reply } from '../../reply.ts'
+import { empty, json, metaHeaders, text, type RawReply } from '../../reply.ts'
 import { refusePeer } from '../../request.ts'
 import { type Route, route, type ServerCall } from '../../route.ts'
 import { permission } from '../../needs.ts'
@@ -27,7 +27,7 @@ function isManagement({ agent, caller }: ServerCall): boolean {
   return agent.resolver.mode !== 'off' && caller.may('acl', 'write')
 }
 
-async function save(call: ServerCall): Promise<Reply> {
+async function save(call: ServerCall): Promise<RawReply> {
   refusePeer(call, shared)
   const secrets = call.query.has('without-key')
     ? 'sealed'
@@ -44,7 +44,7 @@ async function save(call: ServerCall): Promise<Reply> {
   }
 }
 
-async function restore(call: ServerCall): Promise<Reply> {
+async function restore(call: ServerCall) {
   refusePeer(call, shared)
   const accessNotes = watchRestore(call)
   const fileNotes = await watchFiles({ tables: call.unfiltered, appliedFiles: call.agent.appliedFiles, config: call.agent.config })
@@ -58,12 +58,12 @@ async function restore(call: ServerCall): Promise<Reply> {
   return Lines.length === 0 ? empty() : text(`${Lines.join('\n')}\n`, 200)
 }
 
-async function latest({ agent }: ServerCall): Promise<Reply> {
+async function latest({ agent }: ServerCall) {
   const { latestBackup, scheduleFailure } = await agent.backup.status()
   return json({ SavedAt: latestBackup && new Date(latestBackup.atMs).toISOString(), Failure: scheduleFailure })
 }
 
-function key(call: ServerCall): Reply {
+function key(call: ServerCall) {
   refusePeer(call, shared)
   const { file, id } = call.agent.backup.key
   return json({ File: file, ID: id })
@@ -73,7 +73,7 @@ function key(call: ServerCall): Reply {
  * Loads a new cluster key from its file, and re-encrypts the secrets. No proof is needed, because only a user who can write that file can
  * replace the key.
  */
-async function sealAgain(call: ServerCall): Promise<Reply> {
+async function sealAgain(call: ServerCall) {
   refusePeer(call, shared)
   const { backup } = call.agent
   const records = await backup.sealAgain()

@@ -34,7 +34,7 @@ import { blockedWith } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
 import { headersOf } from '../../registrant.ts'
-import { type Reply, json } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route, type CommonCall, type LocalCall } from '../../route.ts'
 import { readsStatus } from './status.ts'
@@ -45,7 +45,7 @@ function bodyOf<Body>({ body }: CommonCall, schema: z.ZodType<Body>): Body {
   return data
 }
 
-async function apply(call: LocalCall): Promise<Reply> {
+async function apply(call: LocalCall) {
   const { listing, isDryRun } = bodyOf(call, ApplyRequest)
   const { agent, token, origin, signal } = call
   // A request that has passed a reverse proxy must not become a local one.
@@ -78,13 +78,13 @@ function mayReadHistory(by: Authorizer, id: string): boolean {
 }
 
 /** The events of a share that the token may not read are ignored, because the plan has taken that share for closed. */
-async function remember(call: Call): Promise<Reply> {
+async function remember(call: Call) {
   const by = viewerOf(call)
   await call.agent.appliedFiles.remember(bodyOf(call, HistoryReport).events.filter(({ id }) => mayReadHistory(by, id)))
   return json(true)
 }
 
-async function editImport(call: Call): Promise<Reply> {
+async function editImport(call: Call) {
   const { target: name, isForAllPeers, remove, add, origins, dryRun } = bodyOf(call, ImportEdit)
   const [target] = readImportTargets([name]) as [ImportTarget]
   const list = isForAllPeers ? 'allPeers' : 'services'
@@ -99,7 +99,7 @@ async function editImport(call: Call): Promise<Reply> {
   return json({ ...diffed(differences), Warnings: [], Access } satisfies ShareResult)
 }
 
-async function deleteDenial(call: Call): Promise<Reply> {
+async function deleteDenial(call: Call) {
   const { service, caller, dryRun } = bodyOf(call, DenialRemoval)
   call.caller.demandAll(writePermissions({ kind: 'service-intentions', name: service }))
   await removeDenial({ service, caller: callerOf(caller), isDryRun: dryRun }, call.agent.configEntries)

@@ -28,7 +28,7 @@ import { sharingSource } from '../../access/sharing.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { handlerDemands, permission } from '../../needs.ts'
-import { type Reply, json } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Route, route, type LocalCall } from '../../route.ts'
 import { putShare } from './shares.ts'
@@ -36,7 +36,8 @@ import { putShare } from './shares.ts'
 const texts = { prefix: 'Request decode failed' }
 
 const shareStep = clusterStep(
-  { name: 'app', needs: permission('mesh', 'write'), what: 'a client agent stores the share of its app' },
+  '/v1/internal/isthmus/app',
+  { needs: permission('mesh', 'write'), what: 'a client agent stores the share of its app' },
   z.object({ request: AppRequest, app: App, needsPin: z.boolean().optional() }),
   async (call, { request, app, needsPin }) => {
     const { unfiltered: tables } = call
@@ -74,7 +75,7 @@ const shareStep = clusterStep(
   },
 )
 
-async function put(call: LocalCall): Promise<Reply> {
+async function put(call: LocalCall) {
   const request = decodeBody(call.body, AppRequest, texts)
   const { name } = request
   const { managed } = call.agent
@@ -102,7 +103,8 @@ async function put(call: LocalCall): Promise<Reply> {
 }
 
 const removalStep = clusterStep(
-  { name: 'app-removal', needs: handlerDemands('service:write for the app'), what: 'a client agent removes the settings of its app' },
+  '/v1/internal/isthmus/app-removal',
+  { needs: handlerDemands('service:write for the app'), what: 'a client agent removes the settings of its app' },
   AppRemoval,
   async (call, { name, dryRun }) => {
     const { unfiltered: tables, agent, caller } = call
@@ -119,7 +121,7 @@ const removalStep = clusterStep(
   },
 )
 
-async function remove(call: LocalCall): Promise<Reply> {
+async function remove(call: LocalCall) {
   const { name, dryRun } = decodeBody(call.body, AppRemoval, texts)
   const { managed } = call.agent
   call.caller.demand('service', 'write', name)

@@ -4,10 +4,10 @@ import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { exportable, exportedNames } from '../../../peering/exported-names.ts'
 import { blockingRead } from '../../blocking.ts'
 import { permissions } from '../../needs.ts'
-import { json, metaHeaders, type Reply } from '../../reply.ts'
+import { json, metaHeaders } from '../../reply.ts'
 import { type Call, type Route, route } from '../../route.ts'
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   const tables = call.unfiltered
   const listed = (names: readonly string[]) => (names.length > 0 ? names.toSorted() : undefined)
   const reading = await blockingRead(call, () =>

@@ -11,7 +11,7 @@ import { type Unconfirmed, confirmChange } from '../../../traffic/confirm-change
 import { confirmationLimits } from '../../../traffic/confirmations.ts'
 import { certificateFileReports } from '../../../diagnostics/guest-problems.ts'
 import { reportOf } from '../../access/report.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import type { Call } from '../../route.ts'
 import { viewerOf, partsOf } from '../../access/sharing.ts'
 
@@ -23,7 +23,7 @@ const rereadMs = 5000
  * Waits until the gateways have applied the settings. A gateway confirms a snapshot before it has read the certificate files, so it counts
  * as confirmed only once its traffic report is about those files.
  */
-export async function confirmSettings(call: Call): Promise<Reply> {
+export async function confirmSettings(call: Call) {
   const [by, beganMs] = [viewerOf(call), performance.now()]
   const read = async () => certificateFileReports(await call.agent.traffic.scene(), by)
   // Read first, so that the request for reports reaches the gateways together with the request for confirmation.

@@ -24,7 +24,7 @@ import { describeCertificate } from '../../../peering/guest-certificates.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { confirmSettings } from './guest-confirmation.ts'
@@ -70,13 +70,13 @@ function list(call: Call, asked: string): GuestList {
   return { Domain: domain, Certificate: certificate, Gateways, Guests }
 }
 
-async function instructions(call: Call): Promise<Reply> {
+async function instructions(call: Call) {
   const name = call.params['name']!.toLowerCase()
   const roots = call.agent.ca.roots().value.roots.map(each => each.rootCert)
   return json(guestInstructions(name, list(call, name), await listShares(call), roots.join('')))
 }
 
-async function put(call: Call): Promise<Reply> {
+async function put(call: Call) {
   const { agent, unfiltered: tables } = call
   const name = call.params['name']!.toLowerCase()
   const guest = decodeBody(call.body, Guest, texts)
@@ -115,7 +115,7 @@ function casOf({ query }: Call): number | undefined {
   return text === '' ? undefined : Number(text)
 }
 
-async function convert(call: Call): Promise<Reply> {
+async function convert(call: Call) {
   const name = call.params['name']!.toLowerCase()
   const { acceptWildcards, serverExternalAddresses, dryRun } = decodeBody(call.body, ConvertRequest, texts)
   if (!call.unfiltered.peering(name).value?.guest)

@@ -16,13 +16,13 @@ import { askedNode } from '../../asked-agent.ts'
 import { blockedWith } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
-import { type Reply, json } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
-async function put(call: Call): Promise<Reply> {
+async function put(call: Call) {
   const { services, callers, hosts, allowedOrigins: origins, allPeers, dryRun } = decodeBody(call.body, ImportRequest, texts)
   if (!dryRun) call.caller.demand('mesh', 'write')
   if (services.length === 0 || !(callers ?? hosts ?? origins ?? allPeers))
@@ -37,7 +37,7 @@ async function put(call: Call): Promise<Reply> {
   } satisfies ImportResult)
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call) {
   const { services, peers, dryRun, ...parts } = decodeBody(call.body, UnimportRequest, texts)
   if (!dryRun) call.caller.demand('mesh', 'write')
   if (services.length > 0 === peers.length > 0) throw badRequest('name either services such as api@west, or peers')

@@ -25,7 +25,7 @@ import { tokenNotes } from '../../../peering/ways.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
 import { revocationsFormat, appsFormat } from '../../../catalog/open-store.ts'
@@ -35,7 +35,7 @@ import { sharingView } from '../../../sharing/sharing-view.ts'
 
 const maxTtlMs = 365 * 86_400_000
 
-async function invite(call: Call): Promise<Reply> {
+async function invite(call: Call) {
   const { peerName, ttlMs, newKeys = false, renew } = decodeBody(call.body, InviteRequest, { prefix: 'Request decode failed' })
   if (!peerNamePattern.test(peerName)) {
     const example =
@@ -98,13 +98,13 @@ async function invite(call: Call): Promise<Reply> {
   return json(result)
 }
 
-async function forgetCopy({ agent, rest, query }: Call): Promise<Reply> {
+async function forgetCopy({ agent, rest, query }: Call) {
   const name = rest.toLowerCase()
   if (peerNamePattern.test(name) && (await agent.peerings.forgetCopy(name, query.has('refused-keys')))) return json({})
   throw new MeshError('not-found', `no copy of ${JSON.stringify(name)} is reported; "isthmus status --problems" lists the reports`)
 }
 
-async function updatePartner({ agent, rest, body }: Call): Promise<Reply> {
+async function updatePartner({ agent, rest, body }: Call) {
   const { note, callsItself } = decodeBody(body, PartnerUpdate, { prefix: 'Request decode failed' })
   const changes = { [partnerMeta.note]: note, [partnerMeta.callsItself]: callsItself && asPeerName(callsItself) }
   if (await agent.peerings.updateMeta(rest.toLowerCase(), changes)) return json({})

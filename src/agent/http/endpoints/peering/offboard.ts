@@ -10,12 +10,12 @@ import { reportAccess } from '../../access/report.ts'
 import { permitOf, sharingParts } from '../../access/sharing.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { permissions } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
 import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 
-async function offboard(call: Call): Promise<Reply> {
+async function offboard(call: Call) {
   const request = decodeBody(call.body, OffboardRequest, { prefix: 'Request decode failed' })
   const peer = request.peer.toLowerCase()
   const { agent, unfiltered: tables } = call

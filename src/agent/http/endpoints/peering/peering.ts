@@ -1,39 +1,31 @@
 /** /v1/peering(s): generates and redeems peering tokens, and lists peerings. No other response contains secrets. */
-import * as z from 'zod'
 import { commandsIn, plainText } from '../../../../lib/text/advice.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { Peering } from '../../../../mesh/peering/peering.ts'
 import { decodeToken } from '../../../../mesh/peering/peering-token.ts'
 import { decodeInvitation, type EstablishResult } from '../../../../wire/invitation.ts'
+import { PeeringTokenRequest, EstablishRequest } from '../../../../wire/api/peering.ts'
 import { dialledAddresses } from '../../../peering/redeem-token.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
 import { establishWarnings } from '../../../sharing/establish-warnings.ts'
 import { sharingSource, viewerOf } from '../../access/sharing.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
-import { empty, json, metaHeaders, noteHeader, type Reply } from '../../reply.ts'
+import { empty, json, metaHeaders, noteHeader, type RawReply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { permission } from '../../needs.ts'
 import { invitationRoute, forgetCopyRoute, updatePartnerRoute } from './invitations.ts'
-
-const shared = {
-  peerName: z.string().default(''),
-  meta: z.record(z.string(), z.string()).nullable().optional(),
-  partition: z.string().optional(),
-}
-const TokenRequest = z.object({ ...shared, serverExternalAddresses: z.array(z.string()).nullable().optional() })
-const EstablishRequest = z.object({ ...shared, peeringToken: z.string().default('') })
 const decodeTexts = { prefix: 'Body decoding failed' } as const
 
 function requirePeering(call: Call): void {
   if (!call.agent.config.peeringEnabled) throw new MeshError('invalid', 'peering must be enabled to use this endpoint')
 }
 
-async function token(call: Call): Promise<Reply> {
+async function token(call: Call) {
   requirePeering(call)
-  const request = decodeBody(call.body, TokenRequest, decodeTexts)
+  const request = decodeBody(call.body, PeeringTokenRequest, decodeTexts)
   if (request.peerName === '') throw badRequest('PeerName is required in the payload when generating a new peering token.')
   const peeringToken = await call.agent.peerings.generateToken({
     peerName: request.peerName,
@@ -56,7 +48,7 @@ function inUseNotes(peering: Peering | undefined): string[] {
   ]
 }
 
-async function establish(call: Call): Promise<Reply> {
+async function establish(call: Call) {
   requirePeering(call)
   const request = decodeBody(call.body, EstablishRequest, decodeTexts)
   if (request.peerName === '') throw badRequest('PeerName is required in the payload when establishing a peering.')
@@ -77,7 +69,7 @@ async function establish(call: Call): Promise<Reply> {
   } satisfies EstablishResult)
 }
 
-async function read(call: Call): Promise<Reply> {
+async function read(call: Call) {
   requirePeering(call)
   if (call.rest === '') throw badRequest('Must specify a name to fetch.')
   const reading = await blockingRead(call, () => call.agent.peerings.read(call.rest.toLowerCase()))
@@ -85,7 +77,7 @@ async function read(call: Call): Promise<Reply> {
   return json(encode(Peering, reading.value), metaHeaders(reading))
 }
 
-async function list(call: Call): Promise<Reply> {
+async function list(call: Call) {
   requirePeering(call)
   const reading = await blockingRead(call, () => call.agent.peerings.list())
   return json(
@@ -94,7 +86,7 @@ async function list(call: Call): Promise<Reply> {
   )
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call): Promise<RawReply> {
   requirePeering(call)
   if (call.rest === '') throw badRequest('Must specify a name to delete.')
   await call.agent.peerings.delete(call.rest.toLowerCase())
@@ -109,7 +101,7 @@ export const peeringRoutes: Route[] = [
     scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'write'),
-    body: TokenRequest,
+    body: PeeringTokenRequest,
     what: 'generates a peering token for another cluster',
     handler: token,
     plain: true,

@@ -27,14 +27,15 @@ import { askedNode } from '../../asked-agent.ts'
 import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
-import { type Reply, json } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route, type LocalCall } from '../../route.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
 const importStep = clusterStep(
-  { name: 'port', needs: permission('mesh', 'read'), what: 'a client agent stores the import of its port' },
+  '/v1/internal/isthmus/port',
+  { needs: permission('mesh', 'read'), what: 'a client agent stores the import of its port' },
   z.object({ request: PortRequest, port: Upstream, before: Upstream.optional(), isHeld: z.boolean() }),
   async (call, { request, port, before, isHeld }): Promise<PortResult> => {
     const { service, callers, hosts, dryRun } = request
@@ -85,7 +86,8 @@ const importStep = clusterStep(
 )
 
 const numberStep = clusterStep(
-  { name: 'port-number', needs: permission('mesh', 'write'), what: 'a client agent reserves a port for `import --listen auto`' },
+  '/v1/internal/isthmus/port-number',
+  { needs: permission('mesh', 'write'), what: 'a client agent reserves a port for `import --listen auto`' },
   z.object({ port: Upstream, busy: z.array(z.number()), dryRun: z.boolean().optional() }),
   async ({ agent: { portOwners } }, { port, busy, dryRun }) => {
     // Another host may reserve the chosen port first.
@@ -127,7 +129,7 @@ async function demandBound(call: Call, port: Upstream): Promise<void> {
     )
 }
 
-async function put(call: LocalCall): Promise<Reply> {
+async function put(call: LocalCall) {
   const request = decodeBody(call.body, PortRequest, texts)
   const { managed } = call.agent
   demandRegistration(call, hostService)
@@ -170,7 +172,7 @@ function statementsOf(port: Upstream): Statement[] {
   return [open, ...origins.map(Origin => ({ ...open, Origin, Text: `${pagesText([Origin])} may call ${portTarget(port)}` }))]
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call) {
   const { peer, services, dryRun } = decodeBody(call.body, PortRemoval, texts)
   if (peer === '') throw badRequest('name the peer')
   const withdrawals = [{ peer: nameKey(peer), services, callers: [hostService] }]

@@ -13,7 +13,7 @@ import { appRows } from '../../../sharing/apps.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { guestUrl } from '../../../catalog/guest-urls.ts'
@@ -31,7 +31,7 @@ const resumeWarning =
   'all resources for this peer then apply, also those that were added since; list them with: kubectl get shares,serviceintentions,exportedservices -A'
 const texts = { prefix: 'Request decode failed' }
 
-async function put(call: Call): Promise<Reply> {
+async function put(call: Call) {
   const { resume, ...request } = decodeBody(call.body, ShareRequest, texts)
   return resume.length > 0 ? resumeResources(call, resume, request) : json((await putShare(call, request)).result)
 }
@@ -76,7 +76,7 @@ async function resumeResources(
   call: Call,
   given: string[],
   request: { services: string[]; callers: string[]; dryRun?: boolean | undefined },
-): Promise<Reply> {
+) {
   if (request.services.length + request.callers.length > 0)
     throw badRequest('resume applies to all services and callers of the peer: name none')
   const suspensions = given.map(peer => {
@@ -96,7 +96,7 @@ function demandIntentions({ caller }: Call, suspensions: readonly Suspension[]):
   caller.demandAll(names.flatMap(name => writePermissions({ kind: 'service-intentions', name })))
 }
 
-async function remove(call: Call): Promise<Reply> {
+async function remove(call: Call) {
   const { services, callers, peers, dryRun } = decodeBody(call.body, UnshareRequest, texts)
   const request = {
     services,

@@ -10,7 +10,7 @@ import { accessRulesLimits, accessRulesPath, AccessRulesRequest, ServiceRules, s
 import { badRequest } from '../../errors.ts'
 import { parseJson } from '../../json.ts'
 import { needsNothing } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { type Call, route } from '../../route.ts'
 
 const maxChain = 8
@@ -35,7 +35,7 @@ function provenBy({ certPem, signature }: AccessRulesRequest['proofs'][number], 
   throw unproven()
 }
 
-async function accessRules(call: Call): Promise<Reply> {
+async function accessRules(call: Call) {
   const parsed = parseJson(call.body)
   const request = parsed.ok && AccessRulesRequest.safeParse(parsed.value).data
   if (!request) throw badRequest('Request decode failed: the body must have atMs, proofs and digest')

@@ -4,10 +4,10 @@
  */
 import { serverApi } from '../../../../wire/server-link.ts'
 import { permissions } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { type Call, route } from '../../route.ts'
 
-async function confirm({ agent, params }: Call): Promise<Reply> {
+async function confirm({ agent, params }: Call) {
   const ask = params['ask'] ?? ''
   // Behind a load balancer, another server may have the stream.
   if (!agent.traffic.confirmations.answer(ask)) await agent.others?.ask(serverApi.confirmation, { parse: () => undefined }, { ask })

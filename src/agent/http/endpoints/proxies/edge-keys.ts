@@ -4,12 +4,12 @@ import { encode } from '../../../../lib/shape.ts'
 import { proxyNode } from '../../../../wire/internal-api.ts'
 import { KeyRequest, KeyResponse } from '../../../../wire/edge-keys.ts'
 import { permission } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { directOnly, proxyOf, serviceOfProxy } from './internal.ts'
 
-function key(call: Call): Reply {
+function key(call: Call) {
   const { name } = decodeBody(call.body, KeyRequest, { prefix: 'Request decode failed' })
   const { proxyId, node } = proxyOf(call)
   const resources = call.agent.snapshots.snapshot(proxyId, node)?.value ?? []

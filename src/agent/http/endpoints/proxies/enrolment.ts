@@ -8,16 +8,14 @@ import { refineActor } from '../../../lib/actor.ts'
 import { type FoundToken, unknownToken } from '../../../members/join-tokens.ts'
 import { enrolledDescription, joinTokenOf, joinedHostOf, hostTokenDescription } from '../../../../mesh/acl/enrolled-tokens.ts'
 import { needsNothing } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
 import { aclOf } from '../acl/acl-access.ts'
 import { badRequest } from '../../errors.ts'
 import { managementPolicyId } from '../../../../mesh/acl/builtin-policies.ts'
 import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
-
-/** The workload chooses and stores its token secret before it enrols, so that it can retry after a lost response. */
-const EnrolRequest = z.object({ joinSecret: z.string().max(256), secretId: z.uuid() })
+import { EnrolRequest } from '../../../../wire/api/acl.ts'
 
 /** Decodes the body. An invalid body gets the error of an unknown token, because any other error would reveal that the partition exists. */
 function requestOf(body: Buffer): z.infer<typeof EnrolRequest> {
@@ -28,7 +26,7 @@ function requestOf(body: Buffer): z.infer<typeof EnrolRequest> {
   }
 }
 
-async function enrol(call: Call): Promise<Reply> {
+async function enrol(call: Call) {
   const { agent, body, unfiltered } = call
   const { joinSecret, secretId } = requestOf(body)
   const { tokens } = aclOf(call)

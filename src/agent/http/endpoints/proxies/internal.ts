@@ -46,7 +46,7 @@ import { badRequest } from '../../errors.ts'
 import { parseJson } from '../../json.ts'
 import { httpLimits } from '../../limits.ts'
 import { headersOf, isFromThisHost } from '../../registrant.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json, type RawReply } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route, type CommonCall } from '../../route.ts'
 import { type Asked, permission } from '../../needs.ts'
@@ -139,7 +139,7 @@ async function reachHeldRevision(call: Call): Promise<void> {
   if (caughtUp) await inTime(systemClock, catchUpMs, caughtUp, late)
 }
 
-async function snapshot(call: Call): Promise<Reply> {
+async function snapshot(call: Call): Promise<RawReply> {
   await reachHeldRevision(call)
   const { proxyId, node, isOwn } = proxyOf(call)
   const { snapshots, localAgent, proxyNodes, traffic } = call.agent
@@ -223,7 +223,7 @@ async function snapshot(call: Call): Promise<Reply> {
   }
 }
 
-async function changeNames(call: Call): Promise<Reply> {
+async function changeNames(call: Call) {
   const { snapshots, others } = call.agent
   const change = reportOf(call, NameChange)
   if (snapshots.changeNames(change)) return json({})
@@ -296,7 +296,7 @@ function linkedService(call: Call, name: string): string {
   return service
 }
 
-async function sign(call: Call): Promise<Reply> {
+async function sign(call: Call) {
   const { csr, service, partition } = decodeBody(call.body, SignRequest, { prefix: 'Request decode failed' })
   const own = call.unfiltered.partitionName
   if (partitionOf(partition) !== own) {
@@ -319,7 +319,7 @@ async function sign(call: Call): Promise<Reply> {
   return signed(leaf)
 }
 
-function signed(leaf: Omit<SignResponse, 'spiffeId'> & { uri: string }): Reply {
+function signed(leaf: Omit<SignResponse, 'spiffeId'> & { uri: string }) {
   return json(
     encode(SignResponse, {
       certPem: leaf.certPem,
@@ -334,7 +334,7 @@ function signed(leaf: Omit<SignResponse, 'spiffeId'> & { uri: string }): Reply {
  * Handles a proxy's report that it is listening. If this agent runs the health checks of the proxy and its app, they run now. Responds once
  * the service's callers have the result, so that the next call succeeds, or after `maxServingMs`.
  */
-async function serving(call: CommonCall): Promise<Reply> {
+async function serving(call: CommonCall) {
   const { proxyId, node, isOwn } = proxyOf(call)
   const { localAgent } = call.agent
   const tables = call.unfiltered
@@ -363,7 +363,7 @@ export function localCaller({ agent, unfiltered }: Call, uri: string): string | 
 }
 
 /** Records a call that no intention matches, so that `isthmus acl report` and `isthmus intention suggest` can show it. */
-async function defaultCall(call: Call): Promise<Reply> {
+async function defaultCall(call: Call) {
   const { caller: uri, service } = decodeBody(call.body, DefaultCall, { prefix: 'Request decode failed' })
   const caller = localCaller(call, uri)
   const destination = service ? linkedService(call, service) : serviceOfProxy(call)
@@ -392,7 +392,7 @@ export function reportOf<T>(call: Call, schema: ZodType<T>): T {
   return data
 }
 
-function tapReport(call: Call): Reply {
+function tapReport(call: Call) {
   const { proxyId: proxy, node } = proxyOf(call)
   const { tap, isFirst, events, skipped } = reportOf(call, TapReport)
   const reader = call.agent.traffic.taps.readerOf(tap, serviceOfProxy(call)!)
@@ -404,13 +404,13 @@ function tapReport(call: Call): Reply {
   return json({})
 }
 
-function trafficReport(call: Call): Reply {
+function trafficReport(call: Call) {
   const { proxyId, node } = proxyOf(call)
   call.agent.traffic.reports.take(proxyKey(node, proxyId), reportOf(call, TrafficReport), call.body.length, serviceOfProxy(call))
   return json({})
 }
 
-async function foundWay(call: Call): Promise<Reply> {
+async function foundWay(call: Call) {
   const { proxyId, node } = proxyOf(call)
   const found = reportOf(call, FoundWay)
   if (call.unfiltered.serviceOf(node, proxyId)?.kind !== 'mesh-gateway') throw badRequest(`${proxyId} is not a mesh gateway`)

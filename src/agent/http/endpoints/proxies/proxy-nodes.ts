@@ -13,13 +13,13 @@ import { checkedNode, checkedService } from '../../../catalog/catalog.ts'
 import { isProxyNode } from '../../../catalog/liveness-check.ts'
 import type { Tables } from '../../../catalog/tables/tables.ts'
 import { handlerDemands } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { admitted } from '../catalog/registration-quota.ts'
 import { servicePermissions, writeNode, writeService } from '../catalog/registration-permissions.ts'
 
-async function report(call: Call): Promise<Reply> {
+async function report(call: Call) {
   const node = call.params['node'] ?? ''
   const digest = `${hash('sha256', call.body, 'base64url')} ${call.caller.accessorId}`
   const needed = call.agent.proxyNodes.repeated(node, digest)

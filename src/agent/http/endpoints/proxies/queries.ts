@@ -10,14 +10,14 @@ import { proxyKey } from '../../../../wire/traffic-report.ts'
 import type { AskableProxy } from '../../../traffic/proxy-queries.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { permissions } from '../../needs.ts'
-import { type Reply, json } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { type Call, type Route, route, type ServerCall } from '../../route.ts'
 import { everythingRead, whyReport } from '../traffic/why.ts'
 
 const timeoutsMs = { probe: 40_000, log: 3000 }
 
 /** The proxy has the egress proxy, the user and the resolver of real calls, which the operator's shell may lack. */
-async function probe(call: Call): Promise<Reply> {
+async function probe(call: Call) {
   const { queries, reports } = call.agent.traffic
   const { source, probe: facts } = await whyReport(call)
   const { silent = [] } = reports.read()
@@ -33,7 +33,7 @@ async function probe(call: Call): Promise<Reply> {
   return json(answer ?? null)
 }
 
-async function recentLogs(call: ServerCall): Promise<Reply> {
+async function recentLogs(call: ServerCall) {
   const {
     traffic: { queries },
     logs,

@@ -10,11 +10,11 @@ import { missingSources } from '../../../observed/missing-sources.ts'
 import type { ObservedService } from '../../../observed/observations.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, permission } from '../../needs.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { directOnly, localCaller, proxyOf, reportOf, serviceOfProxy } from '../proxies/internal.ts'
 
-async function report(call: Call): Promise<Reply> {
+async function report(call: Call) {
   const { sightings, peerCalls, namesFaults } = reportOf(call, ObservedReport)
   if (namesFaults && serviceOfProxy(call) === hostService) await call.agent.observations.noteNames(proxyOf(call).node, namesFaults)
   await notePeerCalls(call, peerCalls)
@@ -40,7 +40,7 @@ async function notePeerCalls({ agent: { observations }, caller, unfiltered }: Ca
   }
 }
 
-async function suggestions({ agent: { observations }, caller, query, unfiltered }: Call): Promise<Reply> {
+async function suggestions({ agent: { observations }, caller, query, unfiltered }: Call) {
   const mayRead = (service: string) =>
     caller.overlooks || (caller.authorizer.allows('service', 'read', service) && caller.authorizer.allows('intention', 'read', service))
   const observed = (await observations.list()).filter(each => mayRead(each.service))

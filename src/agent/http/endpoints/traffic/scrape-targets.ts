@@ -6,10 +6,10 @@ import { defaultPartition, otherPartition } from '../../../../mesh/names/partiti
 import { isAnyAddress } from '../../../../mesh/catalog/registration.ts'
 import { lanAddress } from '../../../../mesh/catalog/service.ts'
 import { registeredProxies } from '../../../traffic/registered-proxies.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import type { Call } from '../../route.ts'
 
-export function scrapeTargets({ agent, unfiltered }: Call): Reply {
+export function scrapeTargets({ agent, unfiltered }: Call) {
   const defaults = unfiltered.configEntry('proxy-defaults', 'global').value?.config
   // Deduplicate by address: if several proxies have the same metrics address, only one listens, and it must not be scraped twice. Its
   // metrics carry their own service label.

@@ -14,7 +14,7 @@ import { isSameName, shown } from '../../../../mesh/names/service-name.ts'
 import type { TapReader } from '../../../traffic/taps.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions, type Asked } from '../../needs.ts'
-import type { Reply } from '../../reply.ts'
+import type { RawReply } from '../../reply.ts'
 import { type Call, type Route, route } from '../../route.ts'
 
 /** Requests are skipped while more than this many bytes are buffered for a slow reader. */
@@ -44,7 +44,7 @@ function tapped(asked: Asked): Pick<Tap, 'door' | 'caller' | 'destination'> & { 
   return { service: destination.service, door: 'inbound', caller: source ? shown(source) : '', destination: '' }
 }
 
-function tap(call: Call): Reply {
+function tap(call: Call): RawReply {
   const { service, ...ends } = tapped(call)
   const { query, unfiltered, agent } = call
   const pathPrefix = byteString(query.get('path-prefix'))

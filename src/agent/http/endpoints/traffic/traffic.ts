@@ -1,14 +1,16 @@
 /** GET /v1/isthmus/traffic: the traffic of the last seconds and the current problems. It is not a blocking query, so clients must poll. */
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
+import type { Wire } from '../../../../lib/wire-form.ts'
+import type { TrafficSummary } from '../../../../mesh/records/traffic-summary.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, permissions } from '../../needs.ts'
-import { encodedJson, type Reply } from '../../reply.ts'
+import { encodedJson } from '../../reply.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { scrapeTargets } from './scrape-targets.ts'
 
 const rows = { usual: 200, most: 10_000 } as const
 
-async function traffic({ agent, caller, query }: Call): Promise<Reply> {
+async function traffic({ agent, caller, query }: Call) {
   const limit = query.get('limit') || '0'
   if (!/^\d+$/.test(limit)) throw badRequest(`${JSON.stringify(limit)} is not a valid limit: give a number of rows up to ${rows.most}`)
   const selection = {
@@ -18,7 +20,7 @@ async function traffic({ agent, caller, query }: Call): Promise<Reply> {
   }
   if (selection.isCauses) agent.traffic.refresh()
   const text = await agent.traffic.summary(caller.overlooks ? managementAuthorizer : caller.authorizer, selection)
-  return encodedJson(text, { 'Cache-Control': 'no-store' })
+  return encodedJson<Wire<typeof TrafficSummary>>(text, { 'Cache-Control': 'no-store' })
 }
 
 export const trafficRoutes: Route[] = [

@@ -14,7 +14,7 @@ import { podMeta } from '../../../../mesh/catalog/kubernetes.ts'
 import { explain, type Question } from '../../../../mesh/explain/why.ts'
 import { proxyStreams } from '../../../traffic/confirm-change.ts'
 import { badRequest } from '../../errors.ts'
-import { json, type Reply } from '../../reply.ts'
+import { json } from '../../reply.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { permissions } from '../../needs.ts'
 import { whatifRoutes } from '../config/whatif.ts'
@@ -37,7 +37,7 @@ import { sharingView } from '../../../sharing/sharing-view.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const
 
-async function why(call: Call): Promise<Reply> {
+async function why(call: Call) {
   return json(encode(call.query.has('extended') ? WhyReport : BasicWhyReport, await whyReport(call)))
 }
 

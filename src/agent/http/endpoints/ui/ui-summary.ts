@@ -8,6 +8,7 @@ import { forEachInSlices } from '../../../../lib/time/slices.ts'
 import { HealthCheck } from '../../../../mesh/catalog/check.ts'
 import type { Node } from '../../../../mesh/catalog/node.ts'
 import type { CheckServiceNode, NodeService } from '../../../../mesh/catalog/service.ts'
+import type { ServiceSummary } from '../../../../wire/api/catalog.ts'
 import type { ReadTables } from '../../../catalog/tables/visible-tables.ts'
 import { encodeService } from '../../encoding.ts'
 import type { ReadSet } from '../../../catalog/tables/read-set.ts'
@@ -118,7 +119,7 @@ function addChecks(summary: Summary, { node, checks }: CheckServiceNode): void {
 }
 
 /** The `listing` form also tells whether a service has proxies or gateways. */
-export function encodeSummary(summary: Summary, form: 'listing' | 'plain'): Record<string, unknown> {
+export function encodeSummary(summary: Summary, form: 'listing' | 'plain'): ServiceSummary {
   const count = (status: string) => [...summary.checks.values()].filter(each => each === status).length
   const orNull = (list: string[]) => (list.length === 0 ? null : [...list].sort(compareText))
   return {

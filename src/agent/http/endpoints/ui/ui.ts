@@ -10,7 +10,7 @@ import { applyFilter } from '../../filter.ts'
 import { addressesOf, gatewayServices } from '../catalog/gateway-services.ts'
 import { readTogether } from '../../../catalog/tables/read-set.ts'
 import { LazyList } from '../../json-text.ts'
-import { empty, json, metaHeaders, type Reply } from '../../reply.ts'
+import { empty, json, metaHeaders } from '../../reply.ts'
 import { refusePeer } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import {
@@ -29,7 +29,7 @@ import { viewRoutes } from './views.ts'
 import { CheckServiceNode } from '../../../../mesh/catalog/service.ts'
 import { filtered, named, needsNothing, permission } from '../../needs.ts'
 
-async function services(call: Call): Promise<Reply> {
+async function services(call: Call) {
   const { tables } = call.agent
   const peer = call.query.get('peer')
   const reading = await blockingRead(call, () =>
@@ -42,7 +42,7 @@ async function services(call: Call): Promise<Reply> {
   return json(new LazyList(await summarise(selected), each => encodeSummary(each, 'listing')), metaHeaders(reading))
 }
 
-async function nodes(call: Call): Promise<Reply> {
+async function nodes(call: Call) {
   const { tables } = call.agent
   const peer = call.query.get('peer')
   const reading = await blockingRead(call, () =>
@@ -55,7 +55,7 @@ async function nodes(call: Call): Promise<Reply> {
   return json(new LazyList(reading.value, encodeNodeView), metaHeaders(reading))
 }
 
-async function node(call: Call): Promise<Reply> {
+async function node(call: Call) {
   if (call.rest === '') throw badRequest('Missing node name')
   const { tables } = call.agent
   const peer = call.query.get('peer')
@@ -69,7 +69,7 @@ async function node(call: Call): Promise<Reply> {
   return reading.value ? json(encodeNodeView(reading.value), metaHeaders(reading)) : empty({}, 404)
 }
 
-async function exportedServices(call: Call): Promise<Reply> {
+async function exportedServices(call: Call) {
   const { config } = call.agent
   const tables = call.unfiltered
   const peer = call.query.get('peer')
@@ -93,12 +93,12 @@ async function exportedServices(call: Call): Promise<Reply> {
   )
 }
 
-async function catalogOverview(call: Call): Promise<Reply> {
+async function catalogOverview(call: Call) {
   refusePeer(call, 'the overview covers only this cluster')
   return json(await overview(call.unfiltered))
 }
 
-async function serviceTopology(call: Call): Promise<Reply> {
+async function serviceTopology(call: Call) {
   refusePeer(call, 'the topology covers only this cluster')
   if (call.rest === '') throw badRequest('Missing service name')
   if (!call.query.has('kind')) throw badRequest('Missing service kind')
@@ -123,7 +123,7 @@ function maySeeSummary({ caller, unfiltered }: Call, service: string): boolean {
   return caller.may('service', 'read', service) && (nodes.length === 0 || nodes.some(each => caller.may('node', 'read', each)))
 }
 
-async function gatewayServicesNodes(call: Call): Promise<Reply> {
+async function gatewayServicesNodes(call: Call) {
   refusePeer(call, 'gateways are local to this cluster')
   if (call.rest === '') throw badRequest('Missing gateway name')
   const { tables, config } = call.agent
@@ -139,7 +139,7 @@ async function gatewayServicesNodes(call: Call): Promise<Reply> {
   return json(new LazyList(reading.value, each => encodeSummary(each, 'plain')), metaHeaders(reading))
 }
 
-async function gatewayIntentions(call: Call): Promise<Reply> {
+async function gatewayIntentions(call: Call) {
   refusePeer(call, 'gateways are local to this cluster')
   if (call.rest === '') throw badRequest('Missing gateway name')
   const reading = await blockingRead(call, () =>

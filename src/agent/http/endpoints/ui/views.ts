@@ -8,7 +8,7 @@ import type { Tables } from '../../../catalog/tables/tables.ts'
 import { waitParams } from '../../blocking.ts'
 import { badRequest, errorReply } from '../../errors.ts'
 import { handlerDemands } from '../../needs.ts'
-import type { Reply } from '../../reply.ts'
+import type { RawReply } from '../../reply.ts'
 import { parseQuery } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { SharedViews, type SharedView } from '../../ui/shared-views.ts'
@@ -26,7 +26,7 @@ const sharedByAgent = new WeakMap<Tables, SharedViews>()
 
 type Found = Pick<SharedView, 'waiting'> & { state: Pick<SharedView['state'], 'version' | 'since'> }
 
-async function watch(call: Call): Promise<Reply> {
+async function watch(call: Call): Promise<RawReply> {
   const asked = [
     ...new Map(
       call.query

@@ -1,0 +1,34 @@
+/** The requests and responses of the routes for config entries and discovery chains. */
+import * as z from 'zod'
+import type { ConfigEntryKind, configEntryKinds } from '../../mesh/config/config-entry.ts'
+import type { Wire } from '../../lib/wire-form.ts'
+import type { ChainAnswer } from '../../mesh/routing/discovery-chain.ts'
+import type { WhatIfAnswer } from '../ui-views.ts'
+import type { RecordJson, EmptyJson } from './json.ts'
+
+export const WhatIfRequest = z.object({
+  write: z.array(z.record(z.string(), z.unknown())).default([]),
+  delete: z.array(z.object({ kind: z.string(), name: z.string() })).default([]),
+})
+
+export type EntryJson<Kind extends ConfigEntryKind = ConfigEntryKind> = Kind extends unknown
+  ? RecordJson<(typeof configEntryKinds)[Kind]>
+  : never
+
+export interface ConfigApi {
+  'PUT /v1/config': { request: object; response: boolean }
+  'GET /v1/config/*': { response: EntryJson | EntryJson[] }
+  'DELETE /v1/config/*': { response: boolean | EmptyJson }
+  'GET /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
+  'POST /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
+  'POST /v1/isthmus/whatif': { request: typeof WhatIfRequest; response: WhatIfAnswer }
+}
+
+/** The cases of `/v1/config/*`: its path names a kind, or a kind and an entry. */
+export type ConfigApiByKind = { [Kind in ConfigEntryKind as `GET /v1/config/${Kind}`]: { response: EntryJson<Kind>[] } } & {
+  [Kind in ConfigEntryKind as `GET /v1/config/${Kind}/:name`]: { response: EntryJson<Kind> }
+} & {
+  'GET /v1/config/:kind': { response: EntryJson[] }
+  'GET /v1/config/:kind/:name': { response: EntryJson }
+  'DELETE /v1/config/:kind/:name': ConfigApi['DELETE /v1/config/*']
+}

@@ -1,0 +1,70 @@
+/** The requests and responses of the routes for peers and guests, and for what is shared with them or imported from them. */
+import * as z from 'zod'
+import type { Peering } from '../../mesh/peering/peering.ts'
+import type { Guest } from '../../mesh/peering/guest.ts'
+import type { AppTarget } from '../../lib/dial/app.ts'
+import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
+import type { OpenItems } from '../../mesh/records/open-items.ts'
+import type { EstablishResult, InviteRequest, InviteResult, PartnerUpdate } from '../invitation.ts'
+import type { OffboardRequest, Removal } from '../access-report.ts'
+import type { Status } from '../status.ts'
+import type { ShareRow, ShareRequest, ShareResult, UnshareRequest } from '../shares.ts'
+import type { ImportRow } from '../imports.ts'
+import type { ImportRequest, ImportResult, UnimportRequest } from '../import-requests.ts'
+import type { AppRequest, AppRemoval, PortRequest, PortResult, PortRemoval } from '../apps.ts'
+import type { GuestList, GuestInstructions, GuestResult, SettingsConfirmation, ConvertRequest, ConvertResult } from '../guests.ts'
+import type { ApplyRequest, ApplyResult, HistoryReport, ImportEdit, DenialRemoval } from '../apply.ts'
+import type { RecordJson, EmptyJson } from './json.ts'
+
+const shared = {
+  peerName: z.string().default(''),
+  meta: z.record(z.string(), z.string()).nullable().optional(),
+  partition: z.string().optional(),
+}
+
+export const PeeringTokenRequest = z.object({ ...shared, serverExternalAddresses: z.array(z.string()).nullable().optional() })
+
+export const EstablishRequest = z.object({ ...shared, peeringToken: z.string().default('') })
+
+export type PeeringJson = RecordJson<typeof Peering>
+
+export interface PeeringApi {
+  'POST /v1/peering/token': { request: typeof PeeringTokenRequest; response: { PeeringToken: string } }
+  'POST /v1/peering/establish': { request: typeof EstablishRequest; response: EstablishResult }
+  'GET /v1/peerings': { response: PeeringJson[] }
+  'GET /v1/peering/*': { response: PeeringJson }
+  'DELETE /v1/peering/*': { response: undefined }
+  'GET /v1/exported-services': { response: { Service: string; Consumers: { Peers?: string[]; Partitions?: string[] } }[] }
+  'POST /v1/isthmus/invitations': { request: typeof InviteRequest; response: InviteResult }
+  'DELETE /v1/isthmus/copies/*': { response: EmptyJson }
+  'PUT /v1/isthmus/partners/*': { request: typeof PartnerUpdate; response: EmptyJson }
+  'POST /v1/isthmus/offboard': { request: typeof OffboardRequest; response: Removal }
+  'GET /v1/isthmus/status': { response: Status }
+  'GET /v1/isthmus/shares': { response: ShareRow[] }
+  'PUT /v1/isthmus/shares': { request: typeof ShareRequest; response: ShareResult }
+  'DELETE /v1/isthmus/shares': { request: typeof UnshareRequest; response: ShareResult }
+  'GET /v1/isthmus/imports': { response: ImportRow[] }
+  'PUT /v1/isthmus/imports': { request: typeof ImportRequest; response: ImportResult }
+  'DELETE /v1/isthmus/imports': { request: typeof UnimportRequest; response: ImportResult }
+  'PUT /v1/isthmus/apps': { request: typeof AppRequest; response: ShareResult }
+  'DELETE /v1/isthmus/apps': { request: typeof AppRemoval; response: ShareResult }
+  'PUT /v1/isthmus/ports': { request: typeof PortRequest; response: PortResult }
+  'DELETE /v1/isthmus/ports': { request: typeof PortRemoval; response: PortResult }
+  'GET /v1/isthmus/guests': { response: GuestList }
+  'GET /v1/isthmus/guests/:name/instructions': { response: GuestInstructions }
+  'PUT /v1/isthmus/guests/:name': { request: typeof Guest; response: GuestResult }
+  'POST /v1/isthmus/guests/confirm-settings': { response: SettingsConfirmation }
+  'POST /v1/isthmus/guests/:name/convert': { request: typeof ConvertRequest; response: ConvertResult }
+  'PUT /v1/internal/isthmus/app': { response: { result: ShareResult; target: AppTarget; host?: string } }
+  'PUT /v1/internal/isthmus/app-removal': { response: { protocol: string } }
+  'PUT /v1/internal/isthmus/port-number': { response: number }
+  'PUT /v1/internal/isthmus/port': { response: PortResult }
+  'PUT /v1/internal/isthmus/apply': { request: ApplyRequest; response: ApplyResult }
+  'GET /v1/internal/isthmus/applied': { response: AppliedEntry[] }
+  'PUT /v1/internal/isthmus/applied': { request: z.input<typeof AppliedEntry>; response: number }
+  'GET /v1/internal/isthmus/applied/open': { response: OpenItems }
+  'GET /v1/internal/isthmus/applied/history': { response: number }
+  'PUT /v1/internal/isthmus/applied/history': { request: z.input<typeof HistoryReport>; response: boolean }
+  'PUT /v1/internal/isthmus/applied/import': { request: ImportEdit; response: ShareResult }
+  'DELETE /v1/internal/isthmus/applied/denial': { request: z.input<typeof DenialRemoval>; response: ShareResult }
+}

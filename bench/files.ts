@@ -4,7 +4,6 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { parseArgs, promisify } from 'node:util'
 import { Host } from '../src/cli/commands/up/host.ts'
-import type { ShareRow } from '../src/wire/shares.ts'
 import { freePorts } from '../test/support/free-ports.ts'
 import { cliPath, until } from '../test/support/processes.ts'
 import { hostNamed, startApp, stopHosts } from '../test/support/scenes/up-hosts.ts'
@@ -43,8 +42,7 @@ async function measure(count: number): Promise<string[]> {
   const edit = await seconds(apply)
   await vendor.up('--apply', directory)
   await until('the host follows the directory', async () => new Host(vendor.directory).settings.applied !== undefined)
-  const isFollowed = (path: string) => async () =>
-    (await client.json<ShareRow[]>('GET', '/v1/isthmus/shares')).some(row => row.Paths?.includes(path))
+  const isFollowed = (path: string) => async () => (await client.json('GET', '/v1/isthmus/shares')).some(row => row.Paths?.includes(path))
   const follow = (path: string) => (write('c0', path), until('the edit is applied', isFollowed(path), 120_000))
   await follow('/v3')
   const followed = await seconds(() => follow('/v4'))

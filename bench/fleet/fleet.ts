@@ -91,7 +91,7 @@ export class Fleet {
   async add({ hasPort = true } = {}): Promise<void> {
     const number = this.size++
     const [client, Peer] = [this.host.client(), `c${number}`]
-    const { PeeringToken } = await client.json<{ PeeringToken: string }>('POST', '/v1/peering/token', { body: { PeerName: Peer } })
+    const { PeeringToken } = await client.json('POST', '/v1/peering/token', { body: { PeerName: Peer } })
     await this.order(number, { kind: 'start', token: PeeringToken, hasDatabase: this.hasDatabase })
     if (number === 0 && this.hasDatabase) await this.run('share pg --app tcp://localhost:5432 --with c0')
     await (number === 0 ? this.run('share api --app http://localhost:8080 --with c0') : this.share('PUT', number))
@@ -112,7 +112,7 @@ export class Fleet {
 
   /** Counts the customers whose peering stream has delivered something since this time. */
   async heardSince(sinceMs: number): Promise<number> {
-    const all = await this.host.client().json<{ StreamStatus: { LastReceive: string | null } }[]>('GET', '/v1/peerings')
+    const all = await this.host.client().json('GET', '/v1/peerings')
     return all.filter(each => Date.parse(each.StreamStatus.LastReceive ?? '') >= sinceMs).length
   }
 

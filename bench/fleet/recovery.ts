@@ -2,6 +2,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
+import { apiPath } from '../../src/api-client/api-path.ts'
 import { forEachOf } from '../agent-under-test.ts'
 import { scratchDirectory } from '../machine/scratch.ts'
 import type { Fleet } from './fleet.ts'
@@ -23,8 +24,7 @@ async function allBack(fleet: Fleet, beganMs: number, isReady: (number: number) 
 }
 
 export async function measureRecovery(fleet: Fleet, size: number, report: (text: string) => void): Promise<void> {
-  const read = <T>(path: string) => fleet.host.client().json<T>('GET', path)
-  const peering = (number: number) => read<{ PeerCAPems: string[]; StreamStatus: { LastReceive: string | null } }>(`/v1/peering/c${number}`)
+  const peering = (number: number) => fleet.host.client().json('GET', apiPath('/v1/peering/*', `c${number}`))
   await fleet.startVendor()
   await fleet.add()
   await forEachOf(size - 1, () => fleet.add(), 6)
@@ -46,14 +46,14 @@ export async function measureRecovery(fleet: Fleet, size: number, report: (text:
 
   const rotatedMs = Date.now()
   await fleet.run('connect ca rotate')
-  const { Roots } = await read<{ Roots: { Active: boolean; RootCert: string }[] }>('/v1/connect/ca/roots')
+  const { Roots } = await fleet.host.client().json('GET', '/v1/connect/ca/roots')
   const rootPem = Roots.find(each => each.Active)!.RootCert
   const rotate = async (number: number) => {
     if (!(await fleet.order(number, { kind: 'rotate' }))) throw new Error(`customer ${number} cannot replace its root`)
   }
   await forEachOf(size, rotate, 4)
   const hasNewRoots = async (number: number) =>
-    (await peering(number)).PeerCAPems.length > 1 && fleet.order(number, { kind: 'trusts', rootPem })
+    (await peering(number)).PeerCAPems!.length > 1 && fleet.order(number, { kind: 'trusts', rootPem })
   report(`after a new root in every cluster, ${await allBack(fleet, rotatedMs, hasNewRoots)}`)
   await fleet.stopVendor()
 }

@@ -1,9 +1,11 @@
 /** Builds paths of the agent's API. A name from the user is always a single path segment, whatever characters it has. */
 import { UserError } from '../lib/user-error.ts'
+import type { ClientPattern } from '../wire/api/api.ts'
+import { type PathValues, type FilledPath, fillPath } from '../wire/api/path.ts'
 
-/** Template tag that escapes each name as one path segment: `` apiPath`/v1/peering/${name}` ``. */
-export function apiPath(texts: TemplateStringsArray, ...names: string[]): string {
-  return texts.map((text, i) => (i < names.length ? `${text}${segment(names[i]!)}` : text)).join('')
+/** Fills a route's pattern, and escapes each name as one path segment: `apiPath('/v1/peering/*', name)`. */
+export function apiPath<Pattern extends ClientPattern>(pattern: Pattern, ...names: PathValues<Pattern>): FilledPath<Pattern> {
+  return fillPath(pattern, ...(names.map(segment) as PathValues<Pattern>))
 }
 
 function segment(name: string): string {

@@ -14,6 +14,7 @@ import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import { claimHeaders } from '../wire/audit.ts'
+import type { Method, RequestPath, RequestOf, ResponseOf } from '../wire/api/api.ts'
 import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
 import { awaitOwnAgent } from './default-agent.ts'
 import { failureCode } from './next-steps.ts'
@@ -21,19 +22,22 @@ import { requestAgent } from './request.ts'
 import { fromEnvironment, namedPartition, targetOf, tokenOf, type HttpFlags, type Target, type Environment } from './settings.ts'
 import { readToken, currentToken } from './token.ts'
 
-export interface Call {
+export interface Call<Body = unknown> {
   query?: Record<string, string | number | readonly string[] | undefined>
   /** The request body. A Buffer is sent unchanged, and anything else as JSON. */
-  body?: unknown
+  body?: Body
   signal?: AbortSignal | undefined
   /** Replaces the client's timeout; 0 for none. */
   timeoutMs?: number | undefined
 }
 
-export interface Answer {
+/** A response body that `AgentClient.parse` can turn into `Json`, if the status is 200. The member does not exist at run time. */
+export type JsonBytes<Json> = Buffer & { readonly parsed?: Json }
+
+export interface Answer<Json = unknown> {
   status: number
   headers: IncomingHttpHeaders
-  body: Buffer
+  body: JsonBytes<Json>
 }
 
 /** Advice on how to pass a token to a command. */
@@ -148,7 +152,18 @@ export class AgentClient {
   }
 
   /** Returns responses with a status below 300 or in `also`. Throws for all others. */
-  async call(method: string, path: string, call: Call = {}, also: number[] = []): Promise<Answer> {
+  call<M extends Method, Path extends RequestPath<M>>(
+    method: M,
+    path: Path,
+    call?: Call<RequestOf<M, Path>>,
+    also?: number[],
+  ): Promise<Answer<ResponseOf<M, Path>>>
+  call(method: Method, path: string, call?: Call, also?: number[]): Promise<Answer> {
+    return this.request(method, path, call, also)
+  }
+
+  /** Like `call`, for a path that is not known at compile time. */
+  async request(method: string, path: string, call: Call = {}, also: number[] = []): Promise<Answer> {
     const answer = await this.#exchange(method, path, call)
     if (isForHttps(answer.status, answer.body)) throw needsHttps(this.#target)
     if (answer.headers['x-consul-results-filtered-by-acls'] === 'true') this.#wasFiltered = true
@@ -158,13 +173,16 @@ export class AgentClient {
     return answer
   }
 
-  async json<T>(method: string, path: string, call: Call = {}): Promise<T> {
-    const { body } = await this.call(method, path, call)
-    return this.parse(body) as T
+  async json<M extends Method, Path extends RequestPath<M>>(
+    method: M,
+    path: Path,
+    call?: Call<RequestOf<M, Path>>,
+  ): Promise<ResponseOf<M, Path>> {
+    return this.parse((await this.call(method, path, call)).body)
   }
 
   /** Passes a response to `write` as it arrives, without an idle timeout. Returns when it ends or `call.signal` is aborted. */
-  async stream(method: string, path: string, call: Call, write: (chunk: Buffer) => void): Promise<void> {
+  async stream(method: 'GET', path: RequestPath<'GET'>, call: Call, write: (chunk: Buffer) => void): Promise<void> {
     const answer = await this.#exchange(method, path, call, write).catch((error: unknown) => {
       if (!call.signal?.aborted) throw error
     })
@@ -172,9 +190,9 @@ export class AgentClient {
   }
 
   /** Parses a response body as JSON. A body that is not JSON means that the server at this address is not an agent. */
-  parse(body: Buffer): unknown {
+  parse<Json = unknown>(body: JsonBytes<Json>): NoInfer<Json> {
     try {
-      return JSON.parse(body.toString())
+      return JSON.parse(body.toString()) as Json
     } catch (error) {
       throw new UserError(
         `${this.#target.shown} did not answer in JSON (${messageOf(error)}); check that --http-addr is the HTTP address of an agent`,

@@ -47,7 +47,7 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
     }
     rmSync(own, { force: true })
     const body = { JoinSecret: secret, SecretID: readToken(tokenFile) }
-    const asking = new AgentClient({ ...flags, token: '' }, context).json<{ AccessorID: string }>('POST', enrolPath, { body })
+    const asking = new AgentClient({ ...flags, token: '' }, context).json('POST', enrolPath, { body })
     replaceFile(accessorFile, `${(await doing(`enrolling as ${services!.join(', ')}`, asking)).AccessorID}\n`, 0o644)
   }
   if (flags.tokenFile === tokenFile && !/^[\da-f-]{36}$/i.test(textOf(tokenFile).trim()))

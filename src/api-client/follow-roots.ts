@@ -10,6 +10,7 @@ import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { readLimited } from '../lib/net/read-limited.ts'
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
+import type { RootList } from '../wire/api/connect.ts'
 import { requestAgent } from './request.ts'
 
 const waitSeconds = 60
@@ -31,7 +32,7 @@ export async function followRoots(server: () => AgentAddress, caFile: string, mo
       )
       request.on('socket', socket => socket.unref()).on('error', () => undefined)
       const [response] = (await once(request.end(), 'response')) as [IncomingMessage]
-      const { Roots } = JSON.parse((await readLimited(response, maxBytes)).toString()) as { Roots: { RootCert: string }[] }
+      const { Roots } = JSON.parse((await readLimited(response, maxBytes)).toString()) as RootList
       const pems = Roots.map(each => each.RootCert).join('\n')
       if (pems !== '' && pems !== readFileSync(caFile, 'utf8')) replaceFile(caFile, pems, mode)
       index = String(Number(response.headers['x-consul-index']) || 0)

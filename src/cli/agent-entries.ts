@@ -6,6 +6,7 @@ import { parseConfigEntry, type ConfigEntry } from '../mesh/config/config-entry.
 import type { OutcomeContext } from '../mesh/explain/outcome.ts'
 import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
 import type { AgentClient } from '../api-client/client.ts'
+import { apiPath } from '../api-client/api-path.ts'
 import { listIfKnown } from './list-entries.ts'
 
 const kinds = [
@@ -30,47 +31,37 @@ export interface AgentEntries {
 }
 
 export async function agentEntries(client: AgentClient, more: readonly ConfigEntry[] = []): Promise<AgentEntries> {
-  const read = <T>(path: string) => doing('reading the entries of the agent', client.json<T>('GET', path))
-  const self = await doing('reading the entries of the agent', client.call('GET', '/v1/agent/self', {}, [403]))
+  const read = <T>(reading: Promise<T>) => doing('reading the entries of the agent', reading)
+  const self = await read(client.call('GET', '/v1/agent/self', {}, [403]))
   // A partition's token may be denied /v1/agent/self. A discovery chain also reports the datacenter.
-  const about =
-    self.status === 403 ? await doing('reading the entries of the agent', client.call('GET', '/v1/discovery-chain/consul')) : self
+  const chain = self.status === 403 ? await read(client.call('GET', apiPath('/v1/discovery-chain/*', 'consul'))) : undefined
   const lists = await Promise.all([
-    ...kinds.map(kind => read<unknown[]>(`/v1/config/${kind}`)),
+    ...kinds.map(kind => read(client.json('GET', apiPath('/v1/config/:kind', kind)))),
     ...newerKinds.map(kind => listIfKnown(client, kind)),
   ])
   const entries = lists.flat().map((each, i) => entryOf(each, `entry ${i} of the agent`))
-  const { Config, Chain } = client.parse(about.body) as Partial<Record<'Config' | 'Chain', { Datacenter: string }>>
-  const datacenter = (Config ?? Chain)!.Datacenter
-  const defaultAction = about.headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
-  const services = Object.keys(await read<Record<string, string[]>>('/v1/catalog/services')).filter(
-    each => !each.endsWith('-sidecar-proxy'),
-  )
+  const datacenter = (chain ? client.parse(chain.body).Chain : client.parse(self.body).Config).Datacenter
+  const defaultAction = (chain ?? self).headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
+  const services = Object.keys(await read(client.json('GET', '/v1/catalog/services'))).filter(each => !each.endsWith('-sidecar-proxy'))
   return { entries: new EntrySet([...entries, ...more]), context: { datacenter, defaultAction }, services }
-}
-
-interface Listed {
-  Name: string
-  Kind?: string
-  PeerName?: string
-  ConnectedWithProxy?: boolean
-  ConnectNative?: boolean
 }
 
 /** Reads the config entries of gateways. They are parsed but not validated, because the API returns a certificate without its private key. */
 export async function gatewayEntries(client: AgentClient): Promise<ConfigEntry[]> {
-  return (await Promise.all([...edgeEntryKinds, 'terminating-gateway'].map(kind => listIfKnown(client, kind)))).flat().map(each => {
-    const parsed = parseConfigEntry(each)
-    if (!parsed.ok) throw new UserError(`an entry of the agent: ${parsed.text.trim()}`)
-    return parsed.value
-  })
+  return (await Promise.all([...edgeEntryKinds, 'terminating-gateway' as const].map(kind => listIfKnown(client, kind))))
+    .flat()
+    .map(each => {
+      const parsed = parseConfigEntry(each)
+      if (!parsed.ok) throw new UserError(`an entry of the agent: ${parsed.text.trim()}`)
+      return parsed.value
+    })
 }
 
 export async function registeredServices(client: AgentClient): Promise<WhatIfContext['registered']> {
-  const all = await doing('reading the services of the agent', client.json<Listed[]>('GET', '/v1/internal/ui/services'))
+  const all = await doing('reading the services of the agent', client.json('GET', '/v1/internal/ui/services'))
   const own = all.filter(each => !each.Kind && !each.PeerName)
   const names = (isInMesh: boolean) =>
-    own.filter(each => Boolean(each.ConnectedWithProxy || each.ConnectNative) === isInMesh).map(each => each.Name)
+    own.filter(each => (each.ConnectedWithProxy || each.ConnectNative) === isInMesh).map(each => each.Name)
   return { inMesh: names(true), outside: names(false) }
 }
 

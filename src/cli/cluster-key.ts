@@ -18,12 +18,8 @@ export interface FoundKeys {
 
 /** Asks the agent for the path of its key file, and reads it. Returns undefined if the agent has no cluster key or withholds the path. */
 export async function keysOfAgent(client: AgentClient): Promise<FoundKeys | undefined> {
-  let at: { File: string; ID: string }
-  try {
-    at = await client.json('GET', '/v1/snapshot/key')
-  } catch {
-    return undefined
-  }
+  const at = await client.json('GET', '/v1/snapshot/key').catch(() => undefined)
+  if (!at) return undefined
   const found = { file: at.File, id: at.ID, keys: undefined }
   try {
     const keys = readKeyFile(at.File)

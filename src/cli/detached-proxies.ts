@@ -5,10 +5,6 @@
 import { apiPath } from '../api-client/api-path.ts'
 import type { AgentCall } from './command.ts'
 
-interface ProblemsView {
-  Problems?: { Kind: string; Service: string; Text: string; Advice: string }[]
-}
-
 const kinds = new Set(['proxy-detached', 'token-refused', 'agent-lost'])
 /** For more services than this, the whole traffic summary is requested instead of naming each one in the query. */
 const maxNames = 50
@@ -22,13 +18,13 @@ export async function warnOfDetached({ client, context }: AgentCall, services: s
   if (client.accessHeaders.length > 0) return false
   const isAll = services.includes('*')
   const query = { name: isAll || services.length > maxNames ? [] : services }
-  const summary = await client.json<ProblemsView>('GET', '/v1/isthmus/traffic', { query }).catch(() => undefined)
+  const summary = await client.json('GET', '/v1/isthmus/traffic', { query }).catch(() => undefined)
   const found = summary?.Problems?.filter(({ Kind, Service }) => kinds.has(Kind) && (isAll || services.includes(Service))) ?? []
   for (const { Text, Advice } of found) {
     context.stderr.write(`Warning: ${Text} It may follow the last rules that it received. ${Advice}\n`)
   }
   for (const service of summary && client.hasToken ? query.name : []) {
-    const answer = await client.call('GET', apiPath`/v1/catalog/connect/${service}`).catch(() => undefined)
+    const answer = await client.call('GET', apiPath('/v1/catalog/connect/*', service)).catch(() => undefined)
     if (answer?.headers['x-consul-results-filtered-by-acls'] !== 'true') continue
     const needs = `read rules for ${service}-sidecar-proxy and its nodes`
     context.stderr.write(

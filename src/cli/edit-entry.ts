@@ -14,13 +14,12 @@ export async function editEntry<Entry extends object>(
   edit: (entry: Partial<Entry>) => Entry | undefined,
 ): Promise<void> {
   for (let attempt = 0; attempt < maxAttempts; attempt += 1) {
-    const { status, body } = await client.call('GET', apiPath`/v1/config/${Kind}/${Name}`, {}, [404])
-    const entry = (status === 404 ? { Kind, ...(Kind !== 'mesh' && { Name }) } : client.parse(body)) as Partial<Entry> & {
-      ModifyIndex?: number
-    }
+    const { status, body } = await client.call('GET', apiPath('/v1/config/:kind/:name', Kind, Name), {}, [404])
+    const found: object = status === 404 ? { Kind, ...(Kind !== 'mesh' && { Name }) } : client.parse(body)
+    const entry: Partial<Entry> & { ModifyIndex?: number } = found
     const members = edit(entry)
     const query = { cas: entry.ModifyIndex ?? 0 }
-    if (members === undefined || (await client.json<boolean>('PUT', '/v1/config', { query, body: { ...entry, ...members } }))) return
+    if (members === undefined || (await client.json('PUT', '/v1/config', { query, body: { ...entry, ...members } }))) return
   }
   throw new UserError('config entry was changed while attempting to update; run the command again')
 }

@@ -21,6 +21,6 @@ export async function sayNone({ client, context }: AgentCall, text: string): Pro
 
 /** Returns false for a Consul agent, which has no /v1/acl/mode. */
 async function deniesByDefault(client: AgentClient): Promise<boolean> {
-  const found = await client.json<{ Mode?: string; DefaultPolicy?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
+  const found = await client.json('GET', '/v1/acl/mode').catch(() => undefined)
   return found?.Mode === 'enforce' && found.DefaultPolicy === 'deny'
 }

@@ -5,6 +5,7 @@ import { withNextStep } from '../api-client/next-steps.ts'
 import { hostOfUrl } from '../lib/net/address.ts'
 import { isOwnAddress } from '../lib/net/own-addresses.ts'
 import { UserError } from '../lib/user-error.ts'
+import type { Method, RequestPath, RequestOf, ResponseOf } from '../wire/api/api.ts'
 import type { AgentCall } from './command.ts'
 import { errorWithFlags } from './with-flags.ts'
 
@@ -17,17 +18,17 @@ export function demandOwnAgent(client: AgentClient, flag: string): void {
   if (!isAgentHere(client)) throw new UserError(`${flag} needs the agent of this host. Run the command on the host of ${client.address}.`)
 }
 
-export async function hostOperation<Result>(
+export async function hostOperation<M extends Method, Path extends RequestPath<M>>(
   { client, sameAgent }: Pick<AgentCall, 'client' | 'sameAgent'>,
   flag: string,
-  method: string,
-  path: string,
-  body: object,
+  method: M,
+  path: Path,
+  body: RequestOf<M, Path>,
   timeoutMs?: number,
-): Promise<Result> {
+): Promise<ResponseOf<M, Path>> {
   demandOwnAgent(client, flag)
   try {
-    return await client.json<Result>(method, path, { body, timeoutMs })
+    return await client.json(method, path, { body, timeoutMs })
   } catch (error) {
     if (!(error instanceof AnswerError)) throw error
     if (error.status === 404 && error.body === undefined)

@@ -7,7 +7,10 @@ import { shellWord } from '../lib/text/shell-word.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import { isSameName } from '../mesh/names/service-name.ts'
 import type { AgentClient } from '../api-client/client.ts'
+import type { RequestPath } from '../wire/api/api.ts'
 import type { CliContext } from './context.ts'
+
+type ListPath = '/v1/peerings' | '/v1/partitions' | '/v1/catalog/services' | '/v1/config/service-resolver'
 
 /** Fetches each list of names from the agent once, when it is first needed. */
 export class KnownNames {
@@ -65,7 +68,7 @@ export class KnownNames {
     return this.#list('/v1/catalog/services')
   }
 
-  #list(path: string): Promise<string[] | undefined> {
+  #list(path: ListPath): Promise<string[] | undefined> {
     let list = this.#lists.get(path)
     if (list === undefined) this.#lists.set(path, (list = namesAt(this.#client, path).catch(() => undefined)))
     return list
@@ -77,7 +80,7 @@ export function printNotes({ stderr }: CliContext, notes: readonly string[]): vo
 }
 
 /** Returns true if the agent responds with 404. Deleting a missing record succeeds, as in Consul, so commands check first to report it. */
-export async function isMissing(client: AgentClient, path: string, query: Record<string, string> = {}): Promise<boolean> {
+export async function isMissing(client: AgentClient, path: RequestPath<'GET'>, query: Record<string, string> = {}): Promise<boolean> {
   const answer = await client.call('GET', path, { query }, [404]).catch(() => undefined)
   return answer?.status === 404
 }
@@ -91,9 +94,9 @@ function didYouMean(name: string, known: readonly string[] = []): string | undef
   return near === undefined ? undefined : `did you mean ${shellWord(near)}?`
 }
 
-async function namesAt(client: AgentClient, path: string): Promise<string[] | undefined> {
+async function namesAt(client: AgentClient, path: ListPath): Promise<string[] | undefined> {
   const answer = await client.call('GET', path)
   if (answer.headers['x-consul-results-filtered-by-acls'] !== undefined) return undefined
-  const found = client.parse(answer.body) as { Name: string }[] | Record<string, unknown>
+  const found = client.parse(answer.body)
   return Array.isArray(found) ? found.map(each => each.Name) : Object.keys(found)
 }

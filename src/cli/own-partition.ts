@@ -5,7 +5,8 @@ import type { AgentClient } from '../api-client/client.ts'
 /** Uses the same precedence as the agent: the partition that the command names, then the token's partition, then the agent's. */
 export async function ownPartition(client: AgentClient): Promise<string> {
   if (client.partition !== undefined) return client.partition
-  const read = <T>(path: string) => client.json<T>('GET', path).catch(() => undefined)
-  const token = client.hasToken ? await read<{ Partition?: string }>('/v1/acl/token/self') : undefined
-  return token?.Partition || (await read<{ Config?: { Partition?: string } }>('/v1/agent/self'))?.Config?.Partition || defaultPartition
+  const token = client.hasToken ? await client.json('GET', '/v1/acl/token/self').catch(() => undefined) : undefined
+  if (token?.Partition) return token.Partition
+  const self = await client.json('GET', '/v1/agent/self').catch(() => undefined)
+  return self?.Config?.Partition || defaultPartition
 }

@@ -93,7 +93,7 @@ async function rememberSourceAddress({ client, flags: { as: name, sourceAddress 
   if (sourceAddress === undefined) return
   if (sourceAddress === hostSource) await demandHostSource(path => client.json('GET', path))
   // Write the service's effective protocol too, because a new service-defaults entry without a protocol would make the service tcp.
-  const { Chain } = await client.json<{ Chain: { Protocol: string } }>('GET', apiPath`/v1/discovery-chain/${name!}`)
+  const { Chain } = await client.json('GET', apiPath('/v1/discovery-chain/*', name!))
   await editEntry<{ Protocol: string; Meta: Record<string, string> }>(client, 'service-defaults', name!, ({ Protocol, Meta }) =>
     Meta?.[sourceAddressMeta] === sourceAddress
       ? undefined

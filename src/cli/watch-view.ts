@@ -7,7 +7,8 @@ import { UserError } from '../lib/user-error.ts'
 import type { StatusProblem } from '../wire/status.ts'
 import { indexOf, nextIndex } from './blocking-query.ts'
 import type { AgentClient } from '../api-client/client.ts'
-import { keyPath, longFlags, typedKey, unquotedFlags } from './commands/kv/api.ts'
+import type { RequestPath } from '../wire/api/api.ts'
+import { keyPath, longFlags, typedKey, unquotedFlags, type KvView } from './commands/kv/api.ts'
 
 /** The fields have the same names as the flags of `isthmus watch` and the keys of `watches` in an agent's configuration. */
 export interface WatchParameters {
@@ -26,7 +27,7 @@ export interface WatchParameters {
 type Query = Record<string, string | readonly string[] | undefined>
 
 export interface View {
-  path: string
+  path: RequestPath<'GET'>
   query?: Query
   /** The parameters that this type accepts, besides the filter. */
   takes: readonly (keyof WatchParameters)[]
@@ -38,12 +39,8 @@ export interface View {
   polled?(value: unknown): unknown
 }
 
-interface Pair {
-  Session?: string
-}
-
 /** Sets Session to an empty string for an unlocked key, as Consul's client does. */
-const pair = (view: Pair) => ({ ...view, Session: view.Session ?? '' })
+const pair = (view: KvView) => ({ ...view, Session: view.Session ?? '' })
 
 function needed(value: string | undefined, what: string): string {
   if (value === undefined) throw new UserError(`Must specify a single ${what} to watch`)
@@ -54,25 +51,25 @@ export const views: Record<string, (flags: WatchParameters) => View> = {
   key: flags => ({
     path: keyPath(typedKey(needed(flags.key, 'key'))),
     takes: ['key'],
-    shown: answer => (answer as Pair[] | undefined)?.map(pair)[0],
+    shown: answer => (answer as KvView[] | undefined)?.map(pair)[0],
   }),
   keyprefix: flags => ({
     path: keyPath(typedKey(needed(flags.prefix, 'prefix'))),
     query: { recurse: '' },
     takes: ['prefix'],
-    shown: answer => (answer as Pair[] | undefined)?.map(pair),
+    shown: answer => (answer as KvView[] | undefined)?.map(pair),
   }),
   services: ({ peer }) => ({ path: '/v1/catalog/services', query: { peer }, takes: ['peer'] }),
   nodes: ({ peer }) => ({ path: '/v1/catalog/nodes', query: { peer }, takes: ['peer'] }),
   service: flags => ({
-    path: apiPath`/v1/health/service/${needed(flags.service, 'service')}`,
+    path: apiPath('/v1/health/service/*', needed(flags.service, 'service')),
     query: { tag: flags.tag, passing: flags.passingonly ? '1' : undefined, peer: flags.peer },
     takes: ['service', 'tag', 'passingonly', 'peer'],
   }),
   checks: flags => {
     const { service, state, peer } = flags
     if (service !== undefined && state !== undefined) throw new UserError('Cannot specify service and state')
-    const path = service === undefined ? apiPath`/v1/health/state/${state ?? 'any'}` : apiPath`/v1/health/checks/${service}`
+    const path = service === undefined ? apiPath('/v1/health/state/*', state ?? 'any') : apiPath('/v1/health/checks/*', service)
     return { path, query: { peer }, takes: ['service', 'state', 'peer'] }
   },
   event: flags => ({ path: '/v1/event/list', query: { name: flags.name }, takes: ['name'], newPart: newEvents }),
@@ -134,9 +131,9 @@ export async function readView(
   return { value: view.shown ? view.shown(answer) : answer, index: indexOf({ headers }) }
 }
 
-async function readComplete(client: AgentClient, { path, query = {} }: View, signal: AbortSignal | undefined): Promise<unknown> {
+async function readComplete(client: AgentClient, { query = {} }: View, signal: AbortSignal | undefined): Promise<unknown> {
   for (let polls = 1; ; polls += 1) {
-    const answer = await client.json<{ Complete: boolean }>('GET', path, { query, signal })
+    const answer = await client.json('GET', '/v1/isthmus/traffic', { query, signal })
     if (answer.Complete || polls === incompletePolls) return answer
     await delay(pollMs / 4, undefined, { signal })
   }

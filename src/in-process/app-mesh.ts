@@ -9,7 +9,7 @@ import { statusOf } from '../api-client/errors.ts'
 import { flagsFor, type Environment } from '../api-client/settings.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
 import type { Registration } from '../registration/registration.ts'
-import { sidecarsOf, type ServiceView } from '../registration/sidecars-of.ts'
+import { sidecarsOf } from '../registration/sidecars-of.ts'
 import { withDefaultAgent } from '../api-client/default-agent.ts'
 import { MeshError, messageOf } from '../lib/errors.ts'
 import { createLogger, type Logger } from '../lib/log.ts'
@@ -202,7 +202,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
 
 /** Returns the ID of a registered service's sidecar. If the agent lists no such sidecar, returns the cached ID, or else the default ID. */
 async function findProxy(serviceId: string, client: AgentClient, cacheDir: string | undefined): Promise<string> {
-  const services = await client.json<Record<string, ServiceView>>('GET', '/v1/agent/services').catch(() => ({}))
+  const services = await client.json('GET', '/v1/agent/services').catch(() => ({}))
   const found = sidecarsOf(serviceId, services)
   if (found.length > 1) throw new MeshError('conflict', `${serviceId} has several sidecars (${found.join(', ')}): deregister all but one`)
   const kept = cacheDir === undefined ? undefined : cachedProxies(cacheDir).find(each => each.serviceId === serviceId)

@@ -48,8 +48,11 @@ export function wireName(key: string): string {
  * Schema of a duration: Go text or nanoseconds in JSON, milliseconds in the program. `print` selects the form in which Consul writes this
  * field. Use it for keys that end in `Ms`, and pass the JSON name as `wire`.
  */
-export function duration<Name extends string, Print extends 'text' | 'nanoseconds' = 'text'>(wire: Name, print?: Print) {
-  return withMeta(z.number(), { wire, duration: (print ?? 'text') as NoInfer<Print> })
+export function duration<Name extends string, Print extends 'text' | 'nanoseconds' = 'text'>(
+  wire: Name,
+  print?: Print,
+): z.ZodNumber & WithMeta<{ wire: Name; duration: NoInfer<Print> }> {
+  return withMeta(z.number(), { wire, duration: (print ?? 'text') as Print })
 }
 
 /** Marks the type of a schema with its metadata. The member does not exist at run time. */

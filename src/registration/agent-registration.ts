@@ -103,12 +103,11 @@ export class AgentRegistration implements Registration {
 
   async problem(): Promise<string | undefined> {
     const { client, serviceId } = this.#options
-    const { status, headers, body } = await client.call('GET', apiPath`/v1/agent/health/service/id/${serviceId}`, {}, [404, 429, 503])
+    const { status, headers, body } = await client.call('GET', apiPath('/v1/agent/health/service/id/*', serviceId), {}, [404, 429, 503])
     if (status === 200 || status === 429) return undefined
     if (status === 404) return `${serviceId} is not registered`
     if (!headers['content-type']?.includes('json')) return `its health is not known: ${body.toString().trim()}`
-    const { Checks = [] } = client.parse(body) as { Checks?: { CheckID: string; Status: string; Output: string }[] }
-    const failing = Checks.find(each => each.Status === 'critical')
+    const failing = client.parse(body).Checks?.find(each => each.Status === 'critical')
     return `${failing?.CheckID ?? 'a check'} fails: ${failing?.Output.trim() ?? ''}`
   }
 
@@ -118,7 +117,7 @@ export class AgentRegistration implements Registration {
     const { client, serviceId } = this.#options
     const ending = this.staysRegistered
       ? this.#register({ ...this.#body, Check: { CheckID: `service:${serviceId}:stopped`, Name: stoppedCheckName, TTL: '1h' } })
-      : client.call('PUT', apiPath`/v1/agent/service/deregister/${serviceId}`, {}, [404])
+      : client.call('PUT', apiPath('/v1/agent/service/deregister/*', serviceId), {}, [404])
     await ending.catch(() => undefined)
   }
 
@@ -140,13 +139,9 @@ export async function refuseRunning(
   client: AgentClient,
   addressOfAgent: () => Promise<string | undefined>,
 ): Promise<void> {
-  const known = await client.call('GET', apiPath`/v1/agent/service/${proxyId}`, {}, [404]).catch(() => undefined)
+  const known = await client.call('GET', apiPath('/v1/agent/service/*', proxyId), {}, [404]).catch(() => undefined)
   if (known?.status !== 200) return
-  const {
-    Address = '',
-    Port = 0,
-    Proxy,
-  } = client.parse(known.body) as { Address?: string; Port?: number; Proxy?: { Config?: Record<string, unknown> } }
+  const { Address, Port, Proxy } = client.parse(known.body)
   // If the agent's address cannot be read for lack of permission, a listener at any address of this host counts as a running proxy.
   const node = { address: Address || ((await addressOfAgent()) ?? '0.0.0.0') }
   const { address, port } = listenAddress({ node, service: { address: Address, port: Port, proxy: { config: Proxy?.Config } } })

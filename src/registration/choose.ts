@@ -26,7 +26,7 @@ export function hasOwnNode({ httpAddr, node, address }: PlaceFlags, client: Agen
 
 /** Returns the agent's address, or undefined if it cannot be read. The request needs `agent:read` where ACLs are enforced. */
 export async function addressOf(client: AgentClient): Promise<string | undefined> {
-  const self = await client.json<{ Member?: { Addr?: string } }>('GET', '/v1/agent/self').catch(() => undefined)
+  const self = await client.json('GET', '/v1/agent/self').catch(() => undefined)
   return self?.Member?.Addr || undefined
 }
 

@@ -6,7 +6,7 @@ import { statusOf } from '../api-client/errors.ts'
 import { MeshError } from '../lib/errors.ts'
 import { internalApi } from '../wire/internal-api.ts'
 
-export async function demandHostSource(get: (path: string) => Promise<unknown>): Promise<void> {
+export async function demandHostSource(get: (path: typeof internalApi.dataFormat) => Promise<unknown>): Promise<void> {
   try {
     await get(internalApi.dataFormat)
   } catch (error) {

@@ -21,9 +21,6 @@ export const InviteRequest = z.object({
   newKeys: z.boolean().optional(),
 })
 
-/** PUT PartnerUpdate, followed by the partner's name. */
-export const partnersPath = '/v1/isthmus/partners/'
-
 /** An absent field stays as it is, and an empty one is removed. */
 export const PartnerUpdate = z.object({ note: z.string().max(200).optional(), callsItself: z.string().max(64).optional() })
 

@@ -3,9 +3,6 @@ import { hash, X509Certificate } from 'node:crypto'
 import { partitionOf } from '../mesh/names/partition-name.ts'
 import type { TrustBundle } from '../mesh/peering/peering.ts'
 
-/** DELETE, followed by the peer's name: clears the report of a copy. With `?refused-keys`, the refused keys are accepted again. */
-export const copiesPath = '/v1/isthmus/copies/'
-
 /**
  * Returns an id for the key of each root. It includes the trust domain and the partition, which no two peers share, so that a peer cannot
  * get another one refused by sending that one's root.

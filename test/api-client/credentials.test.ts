@@ -33,7 +33,7 @@ for (const [form, [before, afterStart]] of Object.entries(forms)) {
     afterStart?.(tokenFile)
     const sent = ['secret', `Basic ${btoa('me:pw')}`]
     t.same(await new InternalClient(client.endpoint).put('/', {}, signal), sent, 'the proxy')
-    t.same(await client.json('GET', '/'), sent, 'the command')
+    t.same(client.parse((await client.request('GET', '/')).body), sent, 'the command')
   })
 }
 

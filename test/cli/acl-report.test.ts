@@ -1,9 +1,10 @@
 // What an operator reads before ACLs are enforced.
 import t from 'tap'
-import { reportSince, reportText, type ReportView } from '../../src/cli/commands/acl/report.ts'
+import { reportSince, reportText } from '../../src/cli/commands/acl/report.ts'
+import type { AclReport } from '../../src/wire/api/acl.ts'
 
 const nowMs = Date.parse('2026-01-02T00:00:00.000Z')
-const none = { Mode: 'report', DefaultPolicy: 'deny', Tokens: [], CallsWithoutIntention: [] } satisfies ReportView
+const none = { Mode: 'report', DefaultPolicy: 'deny', Tokens: [], CallsWithoutIntention: [] } satisfies AclReport
 const denial = {
   Request: 'PUT /v1/kv/*',
   Resource: 'key',
@@ -11,6 +12,7 @@ const denial = {
   Name: 'a',
   IsPrefix: false,
   Count: 2,
+  First: '2026-01-01T23:59:00.000Z',
   Last: '2026-01-01T23:59:18.000Z',
 }
 

@@ -42,7 +42,7 @@ export async function withRecord<T>(
   const write = (leaseEndMs = Date.now() + leaseMs) =>
     writes.run(node, async () => {
       Object.assign(record.applied, { leaseEndMs, hasHeartbeat: true })
-      if (!isDryRun) index = await api<number>('PUT', appliedPath, { node, applied: record.applied, index })
+      if (!isDryRun) index = await api('PUT', appliedPath, { node, applied: record.applied, index })
       writtenAtMs = performance.now()
     })
   const record: OpenRecord = {
@@ -58,7 +58,7 @@ export async function withRecord<T>(
     return entry.applied.hasHeartbeat && silentPolls.get(version)! > maxSilentPolls
   }
   const acquire = async () => {
-    const entries = await api<AppliedEntry[]>('GET', appliedPath)
+    const entries = await api('GET', appliedPath)
     // Another host's run records an item before it opens it, which would look like a revocation.
     const running = isDryRun ? [] : entries.filter(hasLease)
     // If the run has only stalled, this write makes its next one fail, and so stops it.

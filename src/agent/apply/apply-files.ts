@@ -1,7 +1,6 @@
 /** One run of `isthmus apply`: reads the record and what is open, makes the plan, and executes it. README.md explains the design. */
 import { plainText } from '../../lib/text/advice.ts'
 import type { Applied } from '../../mesh/records/applied-files.ts'
-import type { OpenItems } from '../../mesh/records/open-items.ts'
 import { type ApplyResult, type Listing, historyPath, openItemsPath } from '../../wire/apply.ts'
 import { endedItems } from '../diagnostics/file-problems.ts'
 import { type RecordOptions, withRecord } from './applied-record.ts'
@@ -40,7 +39,7 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
       if (isFollowed) record.applied.failures = [`The last state stays: ${error.message}`]
       throw error
     }
-    const open = await api<OpenItems>('GET', openItemsPath).catch(recordFailure)
+    const open = await api('GET', openItemsPath).catch(recordFailure)
     const { nowMs = Date.now() } = open
     execution.clockOffsetMs = nowMs - Date.now()
     const { applied, events, steps, warnings: planned } = plan({ node, listing, unchanged, ...record, open, nowMs })

@@ -3,18 +3,22 @@ import { MeshError, messageOf } from '../../lib/errors.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
 import { hostService } from '../../mesh/catalog/single-host.ts'
 import { type Applied, partsOfShareKey, shareKey } from '../../mesh/records/applied-files.ts'
-import { type OpenItems, recordedCallers } from '../../mesh/records/open-items.ts'
+import { recordedCallers } from '../../mesh/records/open-items.ts'
 import { diffLine } from '../../mesh/sharing/differences.ts'
-import { type ImportEdit, denialPath, importEditPath, openItemsPath } from '../../wire/apply.ts'
+import { denialPath, importEditPath, openItemsPath } from '../../wire/apply.ts'
 import { appsPath, portsPath } from '../../wire/apps.ts'
 import { type ShareResult, sharesPath } from '../../wire/shares.ts'
+import type { Method, RequestOf } from '../../wire/api/api.ts'
 import type { OpenRecord } from './applied-record.ts'
 import type { ImportItem } from './listed-items.ts'
 import type { OwnApi } from './own-api.ts'
 import { type ShareAction, type Step, recordIntent, recordSuccess } from './steps.ts'
 
 type Opening = Step & { kind: 'share' | 'import' }
-type Request = [method: 'PUT' | 'DELETE', path: string, body: object]
+type RequestTo<M extends Method, Path extends string> = Path extends unknown ? [method: M, path: Path, body: RequestOf<M, Path>] : never
+type Request =
+  | RequestTo<'PUT', typeof sharesPath | typeof appsPath | typeof portsPath | typeof importEditPath>
+  | RequestTo<'DELETE', typeof sharesPath | typeof appsPath | typeof portsPath | typeof denialPath>
 
 export class Execution {
   readonly diff = new Set<string>()
@@ -79,7 +83,7 @@ export class Execution {
   }
 
   async #hasOpened(step: Opening): Promise<boolean> {
-    const open = await this.#api<OpenItems>('GET', openItemsPath)
+    const open = await this.#api('GET', openItemsPath)
     if (step.kind === 'import')
       return recordedCallers(this.#record.applied, open, step.item.target).closed.every(
         each => each !== hostService && !step.callers.includes(each),
@@ -92,7 +96,7 @@ export class Execution {
     if (step.kind === 'remove-app' && (!step.isRegistered || this.#isDryRun)) return undefined
     const [method, path, body] = requestOf(step, this.#isDryRun, Date.now() + this.clockOffsetMs)
     const claims = { claimedFile: step.file, claimedLifetime: step.kind === 'share' ? step.item.ttl : undefined }
-    const result = await this.#api<ShareResult>(method, path, { ...body, dryRun: this.#isDryRun }, claims).catch((error: unknown) => {
+    const result = await this.#api(method, path, { ...body, dryRun: this.#isDryRun }, claims).catch((error: unknown) => {
       // The agent refuses to remove an app with shares that no file has listed.
       if (step.kind !== 'remove-app') throw error
       this.warnings.add(messageOf(error))
@@ -127,7 +131,7 @@ function demandEnforced(result: ShareResult | undefined): void {
 }
 
 function requestOf(step: Step, isDryRun: boolean, nowMs: number): Request {
-  const { app, caller, peer } = 'key' in step ? partsOfShareKey(step.key) : {}
+  const { app = '', caller = '', peer = '' } = 'key' in step ? partsOfShareKey(step.key) : {}
   switch (step.kind) {
     case 'share': {
       // In a dry run, the further shares of a new app must bring its protocol along.
@@ -147,9 +151,9 @@ function requestOf(step: Step, isDryRun: boolean, nowMs: number): Request {
     case 'clear-origins':
       return importRequest(step.item, [], [])
     case 'unimport':
-      return ['PUT', importEditPath, { target: step.target, ...step.edit } satisfies ImportEdit]
+      return ['PUT', importEditPath, { target: step.target, ...step.edit }]
     case 'close-port': {
-      const [service, Peer] = step.target.split('@')
+      const [service = '', Peer] = step.target.split('@')
       return ['DELETE', portsPath, { Peer, Services: [service] }]
     }
   }
@@ -170,7 +174,7 @@ function shareRequest({ item, isOpen, expiry, members }: ShareAction, app: Share
 }
 
 function importRequest({ target, terms: { listen, hosts, isForAllPeers } }: ImportItem, callers: string[], origins: string[]): Request {
-  if (!listen) return ['PUT', importEditPath, { target, isForAllPeers, add: { callers, hosts }, origins } satisfies ImportEdit]
+  if (!listen) return ['PUT', importEditPath, { target, isForAllPeers, add: { callers, hosts }, origins }]
   const [Service, Peer] = target.split('@')
   return [
     'PUT',

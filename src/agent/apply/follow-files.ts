@@ -85,7 +85,7 @@ export class FileFollower {
 
   /** Returns the last known version during a restore, and if the servers do not answer. */
   async #readClusterVersion(): Promise<number> {
-    return (await this.#options.api<number>('GET', historyPath).catch(() => 0)) || this.#clusterVersion
+    return (await this.#options.api('GET', historyPath).catch(() => 0)) || this.#clusterVersion
   }
 
   async #stopRun(): Promise<void> {

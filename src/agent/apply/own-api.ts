@@ -11,9 +11,15 @@ import { MeshError, readErrorHeaders, refusalCodes } from '../../lib/errors.ts'
 import type { Origin } from '../../lib/net/origin.ts'
 import { socketPair } from '../../lib/net/socket-pair.ts'
 import { type Claims, claimHeaders } from '../../wire/audit.ts'
+import type { Method, RequestPath, RequestOf, ResponseOf } from '../../wire/api/api.ts'
 
 /** `claims` tell which file causes the request. Throws a `MeshError` for an error status, with the code `unavailable` unless it is a refusal. */
-export type OwnApi = <Result>(method: string, path: string, body?: object, claims?: Claims) => Promise<Result>
+export type OwnApi = <M extends Method, Path extends RequestPath<M>>(
+  method: M,
+  path: Path,
+  body?: RequestOf<M, Path>,
+  claims?: Claims,
+) => Promise<ResponseOf<M, Path>>
 
 export type ServeApi = (connection: Duplex, origin: Origin) => void
 
@@ -21,7 +27,7 @@ export type ServeApi = (connection: Duplex, origin: Origin) => void
 const timeoutMs = 120_000
 
 export function ownApi(serve: ServeApi, caller: { token: string; origin: Origin; headers?: OutgoingHttpHeaders }): OwnApi {
-  return async <Result>(method: string, path: string, body?: object, claims?: Claims) => {
+  return async (method, path, body, claims) => {
     const [ours, theirs] = socketPair()
     serve(theirs, caller.origin)
     const payload = body ? JSON.stringify(body) : ''
@@ -36,7 +42,7 @@ export function ownApi(serve: ServeApi, caller: { token: string; origin: Origin;
     request.on('timeout', () => request.destroy(new Error(`no answer within ${timeoutMs / 1000}s`))).on('error', () => {})
     const [response] = (await once(request.end(payload), 'response')) as [IncomingMessage]
     const [status, reply] = [response.statusCode!, await text(response)]
-    if (status === 200) return JSON.parse(reply) as Result
+    if (status === 200) return JSON.parse(reply)
     const isUnknown = status === 404 && reply.startsWith('Invalid URL path')
     const message = isUnknown ? 'The servers run an earlier release. Upgrade them first.' : reply.trim()
     const code = status === 404 ? 'not-found' : (refusalCodes[status] ?? 'unavailable')

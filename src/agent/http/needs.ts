@@ -41,7 +41,7 @@ export function permission<Parts extends CommonParts = CommonParts>(
   nameOf?: NameOf<Parts>,
 ): Needs<NoInfer<Parts>> {
   if (nameOf === undefined) return permissions(() => [{ resource, access }])
-  return permissions(asked => {
+  return permissions<Parts>(asked => {
     const name = nameOf(asked)
     return name === undefined ? [] : [{ resource, access, name }]
   })

@@ -29,8 +29,8 @@ type Document = ResponseOf<'GET', '/v1/isthmus/openapi.json'>
 
 /** The JSON Schemas that scripts/build-api-schemas.js derives from wire/api. */
 interface ApiSchemas {
-  /** The `content` of each route's successful response, by method and path. Routes that always fail are absent. */
-  responses: Record<string, object | undefined>
+  /** The `content` of each route's successful response, by method and path. It is null for a route that always fails. */
+  responses: Record<string, object | null>
   schemas: Record<string, object>
 }
 
@@ -59,7 +59,7 @@ export function openApi(routes: readonly Route[]): Document {
   }
 }
 
-function operation(route: Route, path: string, content: object | undefined): unknown {
+function operation(route: Route, path: string, content: object | null | undefined): unknown {
   const inPath = [...path.matchAll(/\{(\w+)\}/g)].map(match => ({
     name: match[1]!,
     in: 'path',

@@ -9,7 +9,7 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
 import { type ApplyRequest, type ApplyResult, type Listing, applyPath, skippedWarning } from '../../wire/apply.ts'
-import { type Status, statusPath } from '../../wire/status.ts'
+import { statusPath } from '../../wire/status.ts'
 import { agentCommand, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { hostOperation } from '../host-operation.ts'
@@ -68,7 +68,7 @@ export async function readAndWarn(path: string, context: CliContext): Promise<Li
 
 /** A first run with many items takes minutes, so the request has no timeout. Each of its steps has one. */
 export function requestApply(call: Parameters<typeof hostOperation>[0], request: ApplyRequest): Promise<ApplyResult> {
-  return hostOperation<ApplyResult>(call, 'apply', 'PUT', applyPath, request, 0)
+  return hostOperation(call, 'apply', 'PUT', applyPath, request, 0)
 }
 
 /** Describes the listed items whose calls fail. An item is tried only when its entry changes, so no step reports them. */
@@ -76,7 +76,7 @@ async function outagesOf({ files }: Listing, client: AgentClient): Promise<strin
   const names = new Set(
     files.flatMap(({ apps, imports }) => [...apps.map(each => nameKey(each.name)), ...imports.map(each => each.target)]),
   )
-  const { Problems, Partners } = await client.json<Status>('GET', statusPath)
+  const { Problems, Partners } = await client.json('GET', statusPath)
   return [...Problems, ...Partners.flatMap(each => each.Problems)]
     .filter(each => each.Severity === 'critical' && (names.has(nameKey(each.Service)) || names.has(nameKey(each.Destination))))
     .map(each => `${each.Text} ${each.Advice}`)

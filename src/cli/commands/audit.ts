@@ -20,7 +20,7 @@ export function registerAudit(program: Command, context: CliContext): void {
   const command = agentCommand<Flags>(program, 'audit', about, context, async ({ client, flags, args: [kind, name] }) => {
     const isJson = checkFormat(flags.format) === 'json'
     const query = { kind, name, after: flags.after, limit: flags.limit ?? (isJson ? 0 : shownRecords) }
-    const records = await doing('reading the audit log', client.json<AuditRecord[]>('GET', auditPath, { query }))
+    const records = await doing('reading the audit log', client.json('GET', auditPath, { query }))
     // `visible` writes control characters as JSON escapes, so JSON lines stay valid.
     for (const record of records) say(context, (isJson ? [JSON.stringify(record)] : linesOf(record)).map(visible).join('\n'))
     if (isJson) return

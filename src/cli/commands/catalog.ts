@@ -2,23 +2,11 @@
 import type { Command } from 'commander'
 import { apiPath } from '../../api-client/api-path.ts'
 import { doing } from '../../api-client/errors.ts'
+import type { ResponseOf } from '../../wire/api/api.ts'
 import { agentCommand, type AgentCall, collectPairs, say, table } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { sayNone } from '../hidden-records.ts'
 import { KnownNames, printNotes } from '../known-names.ts'
-
-interface NodeView {
-  ID: string
-  Node: string
-  Address: string
-  Datacenter: string
-  /** Absent in the `default` partition. */
-  Partition?: string
-  TaggedAddresses?: Record<string, string> | null
-  Meta?: Record<string, string> | null
-  /** Present if the node was found through one of its services. */
-  NodeMeta?: Record<string, string> | null
-}
 
 interface NodeFlags {
   detailed?: boolean
@@ -32,7 +20,7 @@ interface NodeFlags {
 export function registerCatalog(program: Command, context: CliContext): void {
   const catalog = program.command('catalog').description('List what is in the catalog')
   agentCommand(catalog, 'datacenters', 'List the datacenters', context, async call => {
-    const names = await doing('listing datacenters', call.client.json<string[]>('GET', '/v1/catalog/datacenters'))
+    const names = await doing('listing datacenters', call.client.json('GET', '/v1/catalog/datacenters'))
     for (const name of names) say(context, name)
   })
   registerNodes(catalog, context)
@@ -42,20 +30,20 @@ export function registerCatalog(program: Command, context: CliContext): void {
 function registerNodes(catalog: Command, context: CliContext): void {
   agentCommand<NodeFlags>(catalog, 'nodes', 'List the nodes', context, async call => {
     const { service, filter, detailed, near, peer } = call.flags
-    const path = service ? apiPath`/v1/catalog/service/${service}` : '/v1/catalog/nodes'
+    const path = service ? apiPath('/v1/catalog/service/*', service) : '/v1/catalog/nodes'
     const query = {
       filter: [filter, ...metaFilters(call.flags, service ? 'NodeMeta' : 'Meta')].filter(Boolean).join(' and ') || undefined,
       near,
       peer,
     }
-    const found = await doing('listing nodes', call.client.json<NodeView[]>('GET', path, { query }))
+    const found = await doing('listing nodes', call.client.json('GET', path, { query }))
     if (found.length === 0) return sayNoMatch(call, 'nodes')
     const nodes = [...new Map(found.map(node => [node.Node, node])).values()].sort((a, b) => (a.Node < b.Node ? -1 : 1))
     const partition = nodes[0]!.Partition === undefined ? [] : [nodes[0]!.Partition]
     const head = ['Node', 'ID', 'Address', ...partition.map(() => 'Partition'), 'DC']
     const brief = nodes.map(node => [node.Node, detailed ? node.ID : node.ID.slice(0, 8), node.Address, ...partition, node.Datacenter])
     if (!detailed) return say(context, table([head, ...brief]))
-    const rows = brief.map((row, i) => [...row, pairs(nodes[i]!.TaggedAddresses), pairs(nodes[i]!.NodeMeta ?? nodes[i]!.Meta)])
+    const rows = nodes.map((node, i) => [...brief[i]!, pairs(node.TaggedAddresses), pairs('NodeMeta' in node ? node.NodeMeta : node.Meta)])
     return say(context, table([[...head, 'TaggedAddresses', 'Meta'], ...rows]))
   })
     .option('--detailed', 'show full IDs, tagged addresses and metadata')
@@ -76,8 +64,8 @@ function registerServices(catalog: Command, context: CliContext): void {
       const { tags, node, peer } = call.flags
       const query = { filter: metaFilters(call.flags, 'NodeMeta').join(' and ') || undefined, peer }
       const found = node
-        ? await doing('listing services', servicesOfNode(call.client.json('GET', apiPath`/v1/catalog/node/${node}`, { query: { peer } })))
-        : await doing('listing services', call.client.json<Record<string, string[]>>('GET', '/v1/catalog/services', { query }))
+        ? await doing('listing services', servicesOfNode(call.client.json('GET', apiPath('/v1/catalog/node/*', node), { query: { peer } })))
+        : await doing('listing services', call.client.json('GET', '/v1/catalog/services', { query }))
       const names = Object.keys(found).sort()
       if (names.length === 0) return sayNoMatch(call, 'services')
       return say(context, tags ? table(names.map(name => [name, found[name]!.toSorted().join(',')])) : names.join('\n'))
@@ -94,11 +82,7 @@ async function sayNoMatch(call: AgentCall<{ peer?: string }>, what: string): Pro
   if (call.flags.peer) printNotes(call.context, await new KnownNames(call.client).peeringNotes([call.flags.peer]))
 }
 
-interface NodeServicesView {
-  Services: Record<string, { Service: string; Tags: string[] | null }>
-}
-
-async function servicesOfNode(answer: Promise<NodeServicesView | null>): Promise<Record<string, string[]>> {
+async function servicesOfNode(answer: Promise<ResponseOf<'GET', '/v1/catalog/node/*'>>): Promise<Record<string, string[]>> {
   const tags = new Map<string, Set<string>>()
   for (const { Service: name, Tags } of Object.values((await answer)?.Services ?? {})) {
     tags.set(name, new Set([...(tags.get(name) ?? []), ...(Tags ?? [])]))

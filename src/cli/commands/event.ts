@@ -22,7 +22,7 @@ export function registerEvent(program: Command, context: CliContext): void {
     const body = payload === undefined ? undefined : Buffer.from(payload)
     const fired = await doing(
       'firing event',
-      call.client.json<{ ID: string }>('PUT', apiPath`/v1/event/fire/${name}`, { query: { node, service, tag }, body }),
+      call.client.json('PUT', apiPath('/v1/event/fire/*', name), { query: { node, service, tag }, body }),
     )
     say(context, `Event ID: ${fired.ID}`)
   })

@@ -44,13 +44,13 @@ export async function removeOriginsAtEarlierAgent({ client, flags }: Call, targe
   for (const { peer, services } of targets)
     for (const service of services) {
       const body: ImportEdit = { target: `${service}@${peer}`, isForAllPeers: flags.allPeers, origins: [], dryRun: flags.dryRun }
-      results.push(await doing(`changing the imports of ${peer}`, client.json<ImportResult>('PUT', importEditPath, { body })))
+      results.push(await doing(`changing the imports of ${peer}`, client.json('PUT', importEditPath, { body })))
     }
   return joined(results)
 }
 
 function closePorts({ client }: Call, { peer, services }: Withdrawal, DryRun: boolean | undefined): Promise<PortResult> {
-  return client.json<PortResult>('DELETE', portsPath, { body: { Peer: peer, Services: services, DryRun } })
+  return client.json('DELETE', portsPath, { body: { Peer: peer, Services: services, DryRun } })
 }
 
 /** A server without ports, or a token that may only read, finds none. */
@@ -67,7 +67,7 @@ async function writeEntry({ client, flags }: Call, before: ImportedServices | un
   const Diff = importDiff(before, next).map(diffLine)
   if (Diff.length === 0 || flags.dryRun) return { Diff, Warnings: [] }
   const request = { query: { cas: before?.modifyIndex ?? 0 }, body: encode(ImportedServices, next) }
-  if (!(await doing(`changing the imports of ${next.name}`, client.json<boolean>('PUT', '/v1/config', request))))
+  if (!(await doing(`changing the imports of ${next.name}`, client.json('PUT', '/v1/config', request))))
     throw new UserError(`The imports of ${next.name} were changed at the same time, so the withdrawal is incomplete. Repeat the command.`)
   const [header] = client.accessHeaders.splice(0)
   return { Diff, Warnings: [], Access: header === undefined ? undefined : readAccessHeader(header) }

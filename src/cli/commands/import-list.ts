@@ -17,7 +17,7 @@ import { printNotes } from '../known-names.ts'
 export const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
 
 export async function listImports({ client, flags, args, context }: AgentCall<{ format: string }>): Promise<void> {
-  const all = await doing('listing imports', client.json<ImportRow[]>('GET', importsPath))
+  const all = await doing('listing imports', client.json('GET', importsPath))
   const wanted = args.flatMap(each => each.split(',')).map(each => nameKey(each).split('@'))
   const rows = all.filter(
     row => args.length === 0 || wanted.some(([service = '', peer = row.Peer]) => coversService(service, row.Service) && peer === row.Peer),
@@ -39,7 +39,7 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
   say(context, table([['Service', 'Caller', 'Hosts', 'Access', 'Limits per instance', 'Ends'], ...cells.map(row => row.map(visible))]))
   for (const line of originLines(rows)) say(context, line)
   const peersWith = (test: (row: ImportRow) => boolean) => [...new Set(rows.filter(test).map(row => row.Peer))]
-  const peerings = await client.json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
+  const peerings = await client.json('GET', '/v1/peerings')
   const isDisconnected = (peer: string) => peerings.some(({ Name, State }) => Name === peer && State !== 'ACTIVE')
   printNotes(context, [
     ...peersWith(row => row.Share === 'active' && isDisconnected(row.Peer)).map(
@@ -81,7 +81,7 @@ export async function unsharedNotes(client: AgentClient, peer: string, services:
 
 /** Returns an empty list if the server is of an earlier release, or the token may not read the imports. */
 export function readImports(client: AgentClient): Promise<ImportRow[]> {
-  return client.json<ImportRow[]>('GET', importsPath).catch(() => [])
+  return client.json('GET', importsPath).catch(() => [])
 }
 
 /** Returns a local service that may call `service`, preferring `usual`. Returns undefined if the imports allow no caller. */

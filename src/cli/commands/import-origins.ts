@@ -54,9 +54,9 @@ function ofPort(port: Upstream): string[] {
 }
 
 async function portsOfHost(client: AgentClient): Promise<Upstream[]> {
-  const reading = client.call('GET', apiPath`/v1/agent/service/${sidecarId(hostService)}`, {}, [404])
+  const reading = client.call('GET', apiPath('/v1/agent/service/*', sidecarId(hostService)), {}, [404])
   const { status, body } = await doing('checking the ports of this host', reading)
-  const upstreams = status === 404 ? [] : ((client.parse(body) as { Proxy?: { Upstreams?: unknown[] } }).Proxy?.Upstreams ?? [])
+  const upstreams = status === 404 ? [] : (client.parse(body).Proxy?.Upstreams ?? [])
   return upstreams.flatMap(each => {
     const decoded = decode(Upstream, each)
     if (!decoded.ok) throw new UserError('Cannot read the ports of this host; use the program of the same release as its agent')

@@ -1,7 +1,7 @@
 /** Opens the local ports of `isthmus import --listen`. The agent does the work (agent/apps/README.md). */
 import { diffLine } from '../../mesh/sharing/differences.ts'
 import type { ImportTarget } from '../../mesh/sharing/import-items.ts'
-import { type PortResult, portsPath } from '../../wire/apps.ts'
+import { portsPath } from '../../wire/apps.ts'
 import { printAccess } from '../access-report.ts'
 import { type AgentCall, checkFormat, say } from '../command.ts'
 import { hostOperation } from '../host-operation.ts'
@@ -12,7 +12,7 @@ import type { ImportFlags } from './import-requests.ts'
 export async function openPort(call: AgentCall<ImportFlags>, targets: readonly ImportTarget[]): Promise<boolean> {
   const { flags, context } = call
   const format = checkFormat(flags.format)
-  const result = await hostOperation<PortResult>(call, '--listen', 'PUT', portsPath, {
+  const result = await hostOperation(call, '--listen', 'PUT', portsPath, {
     Service: targets.flatMap(each => each.services).join(),
     Peer: targets.map(each => each.peer).join(),
     Listen: flags.listen,

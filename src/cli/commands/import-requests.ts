@@ -37,7 +37,7 @@ export async function requestImports(
 ): Promise<ImportResult | undefined> {
   const body = { Services: namedServices(args), Callers: flags.for, Hosts: flags.host, DryRun: flags.dryRun, ...more }
   try {
-    return await doing(method === 'PUT' ? 'importing' : 'unimporting', client.json<ImportResult>(method, importsPath, { body }))
+    return await doing(method === 'PUT' ? 'importing' : 'unimporting', client.json(method, importsPath, { body }))
   } catch (error) {
     const response = responseOf(error)
     if (response?.status === 405) return undefined
@@ -59,7 +59,7 @@ export function printImportResult(
 }
 
 export async function readImportEntries(client: AgentClient): Promise<ImportedServices[]> {
-  const listed = await doing('reading the imports', client.json<unknown[]>('GET', '/v1/config/imported-services'))
+  const listed = await doing('reading the imports', client.json('GET', '/v1/config/imported-services'))
   return listed.map(json => {
     const decoded = decode(ImportedServices, json, { ignores: () => true })
     if (!decoded.ok) throw new UserError('Cannot read the imports; use the program of the same release as the agent')

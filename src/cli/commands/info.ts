@@ -6,10 +6,7 @@ import type { CliContext } from '../context.ts'
 
 export function registerInfo(program: Command, context: CliContext): void {
   agentCommand(program, 'info', 'Show runtime information of the agent', context, async call => {
-    const { Stats: stats } = await doing(
-      'querying agent',
-      call.client.json<{ Stats?: Record<string, Record<string, string>> }>('GET', '/v1/agent/self'),
-    )
+    const { Stats: stats } = await doing('querying agent', call.client.json('GET', '/v1/agent/self'))
     for (const [group, values] of entriesByName(stats ?? {})) {
       say(context, [`${group}:`, ...entriesByName(values).map(([key, value]) => `\t${key} = ${value}`)].join('\n'))
     }

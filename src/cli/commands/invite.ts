@@ -12,9 +12,9 @@ import { decodeText } from '../../lib/text/text-file.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../lib/version.ts'
 import { asPeerName } from '../../mesh/peering/partner-meta.ts'
-import { decodeInvitation, invitationsPath, type EstablishResult, type Invitation, type InviteResult } from '../../wire/invitation.ts'
+import { decodeInvitation, invitationsPath, type Invitation } from '../../wire/invitation.ts'
 import { keyIdsOfBundle } from '../../wire/peer-keys.ts'
-import { sharesPath, type ShareRow, shareStateOf } from '../../wire/shares.ts'
+import { sharesPath, shareStateOf } from '../../wire/shares.ts'
 import { type PartnerStatus, type Status, statusPath } from '../../wire/status.ts'
 import { printAccess, printWarnings } from '../access-report.ts'
 import { type AgentCall, agentCommand, durationText, say } from '../command.ts'
@@ -37,7 +37,7 @@ export function registerInvite(program: Command, context: CliContext): void {
     async call => {
       const name = call.args[0]!
       const body = { PeerName: name, TTL: call.flags.for, Renew: call.flags.renew, NewKeys: call.flags.newKeys }
-      const made = await doing(`inviting ${name}`, call.client.json<InviteResult>('POST', invitationsPath, { body }))
+      const made = await doing(`inviting ${name}`, call.client.json('POST', invitationsPath, { body }))
       if (body.NewKeys && !made.RefusesKeys) throw new UserError('The agent runs an earlier release, which cannot refuse keys. Upgrade it.')
       const isAgain = body.Renew || made.Access !== undefined
       const replace = '  isthmus replace-keys   # if your release lacks it: isthmus connect ca drop-roots --all\n'
@@ -93,7 +93,7 @@ export async function accept(
   { name = invitation.inviter, renew }: AcceptFlags,
 ): Promise<string> {
   const { client } = call
-  const list = () => client.json<{ Name: string; State: string; PeerID?: string; PeerServerName?: string }[]>('GET', '/v1/peerings')
+  const list = () => client.json('GET', '/v1/peerings')
   const peerings = await doing('listing peerings', list())
   const same = peerings.find(each => each.PeerID === invitation.token.peerId && each.State === 'ACTIVE')
   const renewed = renew ? peerings.find(each => each.Name === name) : undefined
@@ -116,16 +116,14 @@ export async function accept(
         'For a new partner: isthmus accept FILE --name OTHER_NAME\n' +
         `If you are sure that it comes from the same partner: isthmus accept FILE --name ${name} --renew`,
     )
-  const path = apiPath`/v1/peering/${name}`
+  const path = apiPath('/v1/peering/*', name)
   const body = { PeerName: name, PeeringToken: invitation.peeringToken }
-  const { Warnings, Commands, OtherName } = await client
-    .json<EstablishResult>('POST', '/v1/peering/establish', { body })
-    .catch(async (error: unknown) => {
-      if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
-      // The confirmation of that clean-up would read as a success.
-      client.accessHeaders.length = 0
-      throw new UserError(explain(error, invitation), 1, { cause: error })
-    })
+  const { Warnings, Commands, OtherName } = await client.json('POST', '/v1/peering/establish', { body }).catch(async (error: unknown) => {
+    if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
+    // The confirmation of that clean-up would read as a success.
+    client.accessHeaders.length = 0
+    throw new UserError(explain(error, invitation), 1, { cause: error })
+  })
   printWarnings(call, Warnings, Commands)
   if (OtherName) return `The invitation is accepted, as a second name for ${OtherName}.\nNext: isthmus status ${name}`
   if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
@@ -144,7 +142,7 @@ function mixUpNote({ inviter, invitee }: Invitation, cluster: string | undefined
 
 async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation): Promise<boolean> {
   if (refusedKeys.length === 0) return false
-  const { TrustDomain, Roots } = await client.json<{ TrustDomain: string; Roots: { RootCert: string }[] }>('GET', '/v1/connect/ca/roots')
+  const { TrustDomain, Roots } = await client.json('GET', '/v1/connect/ca/roots')
   const own = { trustDomain: TrustDomain, exportedPartition: client.partition ?? '', rootPems: Roots.map(each => each.RootCert) }
   return keyIdsOfBundle(own).some(id => refusedKeys.includes(id))
 }
@@ -156,7 +154,7 @@ async function demandAcceptedKeys(client: AgentClient, name: string): Promise<Re
   const refusal = () => partner?.Problems.find(each => each.Kind === 'trust-refused')
   await poll(async () => {
     // The token may lack the permission, and an earlier release the route.
-    status = await client.json<Status>('GET', statusPath).catch(() => undefined)
+    status = await client.json('GET', statusPath).catch(() => undefined)
     partner = status?.Partners.find(each => each.Name === name)
     return partner?.IsTrusted !== false || refusal() !== undefined
   }, 10_000)
@@ -171,7 +169,7 @@ function shareStep(peer: string, ownVersion: string | undefined, peerVersion?: s
 }
 
 async function hasAccess(client: AgentClient, peer: string): Promise<boolean> {
-  const shares = await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath))
+  const shares = await doing('listing shares', client.json('GET', sharesPath))
   const isImported = (await readImports(client)).some(row => row.Peer === peer && row.Caller !== '')
   return isImported || shares.some(row => row.Peer === peer && shareStateOf(row) !== 'denied')
 }

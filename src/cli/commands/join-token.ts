@@ -5,23 +5,10 @@ import { formatDuration } from '../../lib/duration.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { containerAdvice, decodeJoinToken, loopbackAdvice } from '../../wire/join-token.ts'
 import { apiPath } from '../../api-client/api-path.ts'
+import type { JoinTokenJson } from '../../wire/api/operator.ts'
 import { agentCommand, checkFormat, commaSeparated, durationMs, say, table, wholeNumber, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { printNotes } from '../known-names.ts'
-
-/** A row of GET /v1/operator/join-tokens. */
-export interface TokenView {
-  ID: string
-  /** The only node that may use the token, or empty for any node. */
-  Node: string
-  Services?: string[]
-  Uses: number
-  Used: number
-  CreateTime: string
-  ExpirationTime: string
-  /** True if the token expired early because a server's clock was ahead. */
-  ExpiredEarly?: boolean
-}
 
 interface CreateFlags {
   ttl: number
@@ -42,10 +29,7 @@ export function registerJoinToken(program: Command, context: CliContext): void {
     async ({ client, flags }) => {
       const format = checkFormat(flags.format)
       const body = { TTL: formatDuration(flags.ttl), Uses: flags.uses, Node: flags.node, Services: flags.service, Host: flags.host }
-      const answer = await doing(
-        'creating a join token',
-        client.json<TokenView & { JoinToken: string }>('POST', '/v1/operator/join-token', { body }),
-      )
+      const answer = await doing('creating a join token', client.json('POST', '/v1/operator/join-token', { body }))
       say(context, format === 'json' ? JSON.stringify(answer) : answer.JoinToken)
       const created = decodeJoinToken(answer.JoinToken, flags.host ? 'host' : flags.service ? 'workload' : 'agent')
       const advice = loopbackAdvice(created) ?? containerAdvice(created)
@@ -69,7 +53,7 @@ export function registerJoinToken(program: Command, context: CliContext): void {
 
   const list = agentCommand<{ format: string }>(token, 'list', 'List the join tokens', context, async ({ client, flags }) => {
     const format = checkFormat(flags.format)
-    const tokens = await doing('listing join tokens', client.json<TokenView[]>('GET', '/v1/operator/join-tokens'))
+    const tokens = await doing('listing join tokens', client.json('GET', '/v1/operator/join-tokens'))
     if (format === 'json') return say(context, JSON.stringify(tokens))
     if (tokens.length === 0) return say(context, 'There are no join tokens.')
     const rows = tokens.map(each => [
@@ -85,14 +69,14 @@ export function registerJoinToken(program: Command, context: CliContext): void {
   agentCommand(token, 'revoke <id>', 'Revoke a join token, and list what it has admitted', context, async ({ client, args }) => {
     const id = idOf(args[0] ?? '')
     if (id === '') throw new UserError('Name the token to revoke; "isthmus join-token list" shows the ids')
-    await doing('revoking the join token', client.call('DELETE', apiPath`/v1/operator/join-token/${id}`))
+    await doing('revoking the join token', client.call('DELETE', apiPath('/v1/operator/join-token/:id', id)))
     say(context, `Revoked the join token ${id}`)
   })
 
   agentCommand(token, 'reinstate <id>', 'Restore a join token that a wrong clock expired', context, async ({ client, args }) => {
     const id = idOf(args[0] ?? '')
     if (id === '') throw new UserError('Name the token to reinstate; "isthmus join-token list" shows the ids')
-    const asking = client.json<TokenView>('PUT', apiPath`/v1/operator/join-token/${id}/reinstate`)
+    const asking = client.json('PUT', apiPath('/v1/operator/join-token/:id/reinstate', id))
     say(context, `The join token ${id} is valid until ${(await doing('reinstating the join token', asking)).ExpirationTime}`)
   })
 }
@@ -103,7 +87,7 @@ function idOf(text: string): string {
   return /"JoinSecret":"([\w-]+)\./.exec(Buffer.from(text, 'base64').toString())?.[1] ?? ''
 }
 
-function stateOf({ ExpirationTime: end, ExpiredEarly }: TokenView): string {
+function stateOf({ ExpirationTime: end, ExpiredEarly }: JoinTokenJson): string {
   if (ExpiredEarly) return `${end} (expired early, by a wrong clock)`
   return Date.parse(end) <= Date.now() ? `${end} (expired)` : end
 }

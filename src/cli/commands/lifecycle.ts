@@ -7,6 +7,7 @@ import { UserError } from '../../lib/user-error.ts'
 import { agentCommand, entriesByName, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { messageOf } from '../../lib/errors.ts'
+import type { CheckJson } from '../../wire/api/catalog.ts'
 import { interruption } from '../process/interruption.ts'
 
 export function registerLifecycle(program: Command, context: CliContext): void {
@@ -14,7 +15,7 @@ export function registerLifecycle(program: Command, context: CliContext): void {
     const { body, headers } = await doing('reloading', call.client.call('PUT', '/v1/agent/reload'))
     say(context, 'Configuration reload triggered')
     warnOf({ headers }, 'Not applied', context)
-    if (body.length > 0) context.stderr.write(notRegistered(call.client.parse(body) as { NotRegistered?: Record<string, string> }))
+    if (body.length > 0) context.stderr.write(notRegistered(call.client.parse(body)))
   })
   agentCommand(program, 'leave', 'Shut the agent down gracefully', context, async call => {
     await doing('leaving', call.client.call('PUT', '/v1/agent/leave'))
@@ -45,7 +46,7 @@ function registerMembership(program: Command, context: CliContext): void {
       let joined = 0
       for (const address of call.args) {
         try {
-          await doing(`joining address '${address}'`, call.client.call('PUT', apiPath`/v1/agent/join/${address}`, { query }))
+          await doing(`joining address '${address}'`, call.client.call('PUT', apiPath('/v1/agent/join/*', address), { query }))
           joined += 1
         } catch (error) {
           context.stderr.write(`${messageOf(error)}\n`)
@@ -61,7 +62,7 @@ function registerMembership(program: Command, context: CliContext): void {
     const [name, ...more] = call.args
     if (name === undefined || more.length > 0) throw new UserError('A single node name must be specified to force leave.')
     const query = { prune: call.flags.prune ? '1' : undefined, wan: call.flags.wan ? '1' : undefined }
-    await doing('force leaving', call.client.call('PUT', apiPath`/v1/agent/force-leave/${name}`, { query }))
+    await doing('force leaving', call.client.call('PUT', apiPath('/v1/agent/force-leave/*', name), { query }))
   })
     .argument('[node]')
     .option('--prune', 'also remove it from the list of members; given its id, also while it is connected')
@@ -95,14 +96,14 @@ function registerMaint(program: Command, context: CliContext): void {
     if (enable && disable) throw new UserError('Only one of -enable or -disable may be provided')
     if (!enable && reason !== undefined) throw new UserError('Reason may only be provided with -enable')
     if (!enable && !disable && service !== undefined) throw new UserError('Service requires either -enable or -disable')
-    const self = await doing('querying Consul agent', call.client.json<{ Config: { NodeName: string } }>('GET', '/v1/agent/self'))
+    const self = await doing('querying Consul agent', call.client.json('GET', '/v1/agent/self'))
     if (!enable && !disable) {
-      const checks = await doing('getting checks', call.client.json<Record<string, CheckView>>('GET', '/v1/agent/checks'))
+      const checks = await doing('getting checks', call.client.json('GET', '/v1/agent/checks'))
       for (const check of Object.values(checks)) describe(check, self.Config.NodeName, context)
       return
     }
     const what = service === undefined ? 'node' : 'service'
-    const path = service === undefined ? '/v1/agent/maintenance' : apiPath`/v1/agent/service/maintenance/${service}`
+    const path = service === undefined ? '/v1/agent/maintenance' : apiPath('/v1/agent/service/maintenance/*', service)
     const query = { enable: String(enable), reason: enable ? (reason ?? '') : undefined }
     await doing(`${enable ? 'enabling' : 'disabling'} ${what} maintenance`, call.client.call('PUT', path, { query }))
     const state = `maintenance is now ${enable ? 'enabled' : 'disabled'}`
@@ -114,13 +115,7 @@ function registerMaint(program: Command, context: CliContext): void {
     .option('--service <id>', 'a service instead of the whole node')
 }
 
-interface CheckView {
-  CheckID: string
-  ServiceID: string
-  Notes: string
-}
-
-function describe(check: CheckView, node: string, context: CliContext): void {
+function describe(check: CheckJson, node: string, context: CliContext): void {
   if (check.CheckID === '_node_maintenance') say(context, `Node:\n  Name:   ${node}\n  Reason: ${check.Notes}\n`)
   else if (check.CheckID.startsWith('_service_maintenance:'))
     say(context, `Service:\n  ID:     ${check.ServiceID}\n  Reason: ${check.Notes}\n`)

@@ -25,7 +25,7 @@ export function registerLogin(program: Command, context: CliContext): void {
     const BearerToken = decodeText(readFile(bearerTokenFile!), bearerTokenFile!).trim()
     if (BearerToken === '') throw new UserError(`No bearer token found in ${bearerTokenFile}`)
     const body = { AuthMethod: method, BearerToken, Meta: meta }
-    const { SecretID } = await doing('logging in', client.json<{ SecretID: string }>('POST', '/v1/acl/login', { body }))
+    const { SecretID } = await doing('logging in', client.json('POST', '/v1/acl/login', { body }))
     writeSecret(tokenSinkFile!, SecretID)
   })
     .option('--method <name>', 'name of the auth method')

@@ -7,15 +7,7 @@ import { refuseFlag } from '../consul-names.ts'
 import type { CliContext } from '../context.ts'
 import { hiddenRecords } from '../hidden-records.ts'
 import { hostPort } from '../../lib/net/address.ts'
-
-interface MemberView {
-  Name: string
-  Addr: string
-  Port: number
-  Tags: Record<string, string>
-  Status: number
-  ProtocolCur: number
-}
+import type { MemberJson } from '../../wire/api/agent.ts'
 
 /** States as numbered by Serf. */
 const states = ['none', 'alive', 'leaving', 'left', 'failed']
@@ -30,7 +22,7 @@ export function registerMembers(program: Command, context: CliContext): void {
       const { detailed, wan, filter } = call.flags
       const status = pattern(call.flags.status)
       const query = wan ? { wan: '1', filter } : { segment: '_all', filter }
-      const all = await doing('retrieving members', call.client.json<MemberView[]>('GET', '/v1/agent/members', { query }))
+      const all = await doing('retrieving members', call.client.json('GET', '/v1/agent/members', { query }))
       const members = all.filter(each => status.test(stateOf(each))).sort((a, b) => (a.Name < b.Name ? -1 : 1))
       if (members.length === 0) {
         const hidden = await hiddenRecords(call.client)
@@ -54,16 +46,16 @@ function pattern(text: string): RegExp {
   }
 }
 
-function stateOf(member: MemberView): string {
+function stateOf(member: MemberJson): string {
   return states[member.Status] ?? 'none'
 }
 
 /** Omits port 0, which client agents report because they listen on no port for other agents. */
-function addressOf({ Addr, Port }: MemberView): string {
+function addressOf({ Addr, Port }: MemberJson): string {
   return Port === 0 ? Addr : hostPort(Addr, Port)
 }
 
-function briefTable(members: MemberView[]): string {
+function briefTable(members: MemberJson[]): string {
   const rows = members.map(member => {
     const { role, build, dc, ap, segment } = member.Tags
     return [
@@ -81,7 +73,7 @@ function briefTable(members: MemberView[]): string {
   return table([['Node', 'Address', 'Status', 'Type', 'Build', 'Protocol', 'DC', 'Partition', 'Segment'], ...rows])
 }
 
-function detailedTable(members: MemberView[]): string {
+function detailedTable(members: MemberJson[]): string {
   const rows = members.map(member => {
     // Consul's command adds these tags for servers of the community edition.
     const own = { ap: member.Tags['ap'] ?? 'default', ...(member.Tags['role'] === 'consul' ? { segment: '<all>' } : {}) }

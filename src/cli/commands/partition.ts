@@ -11,16 +11,7 @@ import { agentCommand, checkFormat, say, withFormat, type AgentCall } from '../c
 import type { CliContext } from '../context.ts'
 import { field, parseDocument } from '../../lib/text/document.ts'
 import { warnOf } from '../../api-client/client.ts'
-
-interface PartitionView {
-  Name: string
-  Description?: string
-  DeletedAt?: string
-  CreateIndex?: number
-  ModifyIndex?: number
-  /** The number of records of each kind in the partition. Present only if the request has `?contents`. */
-  Contents?: Record<string, number>
-}
+import type { PartitionJson } from '../../wire/api/operator.ts'
 
 interface Flags {
   name?: string
@@ -66,19 +57,19 @@ async function create(call: AgentCall<Flags>, Name: string, Description: string 
   const { client, context, sameAgent } = call
   const body = { Name, Description }
   const answer = await doing(`creating partition ${Name}`, client.call('PUT', '/v1/partition', { body }))
-  const created = client.parse(answer.body) as PartitionView
+  const created = client.parse(answer.body)
   warnOf(answer, 'Warning', context)
   print(call, created)
   const token = `isthmus acl token create --partition ${created.Name} --policy-name partition-management${sameAgent}`
-  const acls = await client.json<{ Mode?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
+  const acls = await client.json('GET', '/v1/acl/mode').catch(() => undefined)
   if (acls?.Mode === 'off')
     context.stderr.write('Note: ACLs are off, so every caller can read and write this partition; see "isthmus acl mode"\n')
   else context.stderr.write(`next: create the token of the team's operator: ${token}\n`)
 }
 
 async function list({ client, flags, context }: AgentCall<Flags>): Promise<void> {
-  const all = await doing('listing partitions', client.json<PartitionView[]>('GET', '/v1/partitions'))
-  const entry = (each: PartitionView) => [`${each.Name}:`, ...fields(rowsOf(each, flags), 14, '   ')]
+  const all = await doing('listing partitions', client.json('GET', '/v1/partitions'))
+  const entry = (each: PartitionJson) => [`${each.Name}:`, ...fields(rowsOf(each, flags), 14, '   ')]
   show(context, checkFormat(flags.format), all, () => all.flatMap(entry).join('\n'))
 }
 
@@ -93,7 +84,7 @@ async function update(call: AgentCall<Flags>): Promise<void> {
 
 async function change(call: AgentCall<Flags>, Name: string, Description: string | undefined): Promise<void> {
   const body = { Name, Description }
-  print(call, await doing(`updating partition ${Name}`, call.client.json<PartitionView>('PUT', pathOf(Name), { body })))
+  print(call, await doing(`updating partition ${Name}`, call.client.json('PUT', pathOf(Name), { body })))
 }
 
 async function write(call: AgentCall<Flags>): Promise<void> {
@@ -130,29 +121,29 @@ async function remove({ client, args, flags, context, sameAgent }: AgentCall<{ f
   say(context, `Partition ${name} deleted`)
 }
 
-async function find(client: AgentClient, name: string, withContents = false): Promise<PartitionView | undefined> {
+async function find(client: AgentClient, name: string, withContents = false): Promise<PartitionJson | undefined> {
   const query = { contents: withContents ? '' : undefined }
   const { status, body } = await doing(`reading partition ${name}`, client.call('GET', pathOf(name), { query }, [404]))
-  return status === 404 ? undefined : (client.parse(body) as PartitionView)
+  return status === 404 ? undefined : client.parse(body)
 }
 
-async function existing(client: AgentClient, name: string, withContents = false): Promise<PartitionView> {
+async function existing(client: AgentClient, name: string, withContents = false): Promise<PartitionJson> {
   const found = await find(client, name, withContents)
   if (found === undefined) throw new UserError(`There is no partition ${name}; "isthmus partition list" shows the names`)
   return found
 }
 
-function print({ context, flags }: AgentCall<Flags>, partition: PartitionView): void {
+function print({ context, flags }: AgentCall<Flags>, partition: PartitionJson): void {
   const contents = contentLines(partition.Contents)
   const counted = partition.Contents === undefined ? [] : contents.length === 0 ? ['Contents:     none'] : ['Contents:', ...contents]
   const lines = [...fields([['Name', partition.Name], ...rowsOf(partition, flags)], 14), ...counted]
   show(context, checkFormat(flags.format), partition, () => lines.join('\n'))
 }
 
-function rowsOf({ Description = '', DeletedAt, CreateIndex, ModifyIndex }: PartitionView, flags: Flags): [string, string | undefined][] {
+function rowsOf({ Description, DeletedAt, CreateIndex, ModifyIndex }: PartitionJson, flags: Flags): [string, string | undefined][] {
   const index = (value: number | undefined) => (flags.showMeta || flags.meta ? String(value ?? 0) : undefined)
   return [
-    ['Description', Description],
+    ['Description', Description ?? ''],
     ['Deleted At', DeletedAt],
     ['Create Index', index(CreateIndex)],
     ['Modify Index', index(ModifyIndex)],
@@ -173,6 +164,6 @@ function argumentOf([name]: readonly string[]): string {
   return name
 }
 
-function pathOf(name: string): string {
-  return apiPath`/v1/partition/${name}`
+function pathOf(name: string) {
+  return apiPath('/v1/partition/*', name)
 }

@@ -2,8 +2,6 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { UserError } from '../../lib/user-error.ts'
-import { type EstablishResult, partnersPath } from '../../wire/invitation.ts'
-import { copiesPath } from '../../wire/peer-keys.ts'
 import {
   agentCommand,
   type AgentCall,
@@ -17,7 +15,7 @@ import {
   type Format,
 } from '../command.ts'
 import { apiPath } from '../../api-client/api-path.ts'
-import { offboardPath, type Removal } from '../../wire/access-report.ts'
+import { offboardPath } from '../../wire/access-report.ts'
 import { printRemoval, printWarnings } from '../access-report.ts'
 import type { CliContext } from '../context.ts'
 import { registerPeeringLimit } from './peering-limit.ts'
@@ -26,45 +24,12 @@ import { type AgentClient, warnOf } from '../../api-client/client.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { isCutShort } from '../../mesh/peering/peering-token.ts'
 import { describeFreshness, freshnessStates, type Freshness } from '../../mesh/peering/freshness.ts'
-
-interface FreshnessView {
-  State: Freshness['state']
-  AgeMs: number | null
-  Evidence: Freshness['evidence']
-}
+import type { PeeringJson } from '../../wire/api/peering.ts'
+import type { Wire } from '../../lib/wire-form.ts'
+import { fillPath } from '../../wire/api/path.ts'
 
 /** Maximum number of services in the freshness list of `peering read`, the oldest first. `--format json` has all. */
 const maxPrintedAges = 20
-
-/** The fields of the response to GET /v1/peering that the commands use. */
-interface PeeringView {
-  ID: string
-  Name: string
-  /** The admin partition; absent for `default`. */
-  Partition?: string
-  State: string
-  IsGuest?: boolean
-  DeletedAt?: string
-  Meta?: Record<string, string>
-  PeerID?: string
-  PeerServerName?: string
-  PeerCAPems?: string[] | null
-  PeerServerAddresses?: string[] | null
-  StreamStatus: {
-    ImportedServices: string[] | null
-    ExportedServices: string[] | null
-    RttMs?: number
-    LastHeartbeat: string | null
-    LastSend: string | null
-    LastReceive: string | null
-    Freshness?: FreshnessView & { Repairs: number }
-    ImportedFreshness?: (FreshnessView & { Service: string })[] | null
-  }
-  Ways?: { Outgoing: string; Incoming: string }
-  CreateIndex: number
-  ModifyIndex: number
-  Warnings?: string[]
-}
 
 export function registerPeering(program: Command, context: CliContext): void {
   const peering = program.command('peering').description('Create and manage peerings with other clusters')
@@ -101,7 +66,7 @@ function registerOffboard(peering: Command, context: CliContext): void {
     async call => {
       checkFormat(call.flags.format)
       const body = { Peer: nameOf(call.flags), DryRun: call.flags.dryRun }
-      const removal = await doing(`offboarding ${body.Peer}`, call.client.json<Removal>('POST', offboardPath, { body }))
+      const removal = await doing(`offboarding ${body.Peer}`, call.client.json('POST', offboardPath, { body }))
       printRemoval(
         call,
         removal,
@@ -115,7 +80,7 @@ function registerOffboard(peering: Command, context: CliContext): void {
   agentCommand<{ name?: string; refusedKeys?: boolean }>(peering, 'forget-copy', what, context, async ({ client, flags }) => {
     const name = nameOf(flags)
     const query = { 'refused-keys': flags.refusedKeys ? 'true' : undefined }
-    await doing('clearing the report', client.call('DELETE', copiesPath + encodeURIComponent(name), { query }))
+    await doing('clearing the report', client.call('DELETE', fillPath('/v1/isthmus/copies/*', encodeURIComponent(name)), { query }))
     say(
       context,
       `The report about ${name} is cleared${flags.refusedKeys ? ', and its former keys are accepted again' : ''}. It returns if the copy still connects.`,
@@ -130,7 +95,7 @@ function registerUpdate(peering: Command, context: CliContext): void {
   agentCommand<{ name?: string; note?: string; callsItself?: string }>(peering, 'update', what, context, async ({ client, flags }) => {
     const [name, body] = [nameOf(flags), { Note: flags.note, CallsItself: flags.callsItself }]
     if ((body.Note ?? body.CallsItself) === undefined) throw new UserError('Give --note or --calls-itself.')
-    await doing(`updating ${name}`, client.call('PUT', partnersPath + encodeURIComponent(name), { body }))
+    await doing(`updating ${name}`, client.call('PUT', fillPath('/v1/isthmus/partners/*', encodeURIComponent(name)), { body }))
     say(context, `Updated ${name}.`)
   })
     .option('--name <name>', 'name of the peering')
@@ -160,7 +125,7 @@ function registerGenerateToken(peering: Command, context: CliContext): void {
         ...(flags.serverExternalAddresses ? { ServerExternalAddresses: flags.serverExternalAddresses } : {}),
       }
       const made = await doing(`generating peering token for ${name}`, client.call('POST', '/v1/peering/token', { body }))
-      const answer = client.parse(made.body) as { PeeringToken: string }
+      const answer = client.parse(made.body)
       warnOf(made, name, context)
       // Scripts read the token from both streams together, so only a terminal gets the report of what the peer may call.
       if (!context.isInteractive) client.accessHeaders.length = 0
@@ -189,7 +154,7 @@ function registerEstablish(peering: Command, context: CliContext): void {
     if (!flags.peeringToken) throw new UserError('Missing the required -peering-token flag')
     const token = (await readTextValue(flags.peeringToken, 'the peering token', context)).trim()
     const body = { PeerName: name, PeeringToken: token, ...(flags.meta ? { Meta: flags.meta } : {}) }
-    const establishing = client.json<EstablishResult>('POST', '/v1/peering/establish', { body })
+    const establishing = client.json('POST', '/v1/peering/establish', { body })
     const result = await doing(`establishing peering for ${name}`, establishing).catch((error: unknown) => {
       if (!isCutShort(token)) throw error
       const exitCode = error instanceof UserError ? error.exitCode : 1
@@ -206,7 +171,7 @@ function registerEstablish(peering: Command, context: CliContext): void {
 
 async function list({ client, flags, context }: { client: AgentClient; flags: { format: string }; context: CliContext }): Promise<void> {
   const format: Format = checkFormat(flags.format)
-  const peerings = await doing('listing peerings', client.json<PeeringView[]>('GET', '/v1/peerings'))
+  const peerings = await doing('listing peerings', client.json('GET', '/v1/peerings'))
   if (format === 'json') return say(context, JSON.stringify(peerings))
   if (peerings.length === 0) return say(context, 'There are no peering connections.')
   const hasWays = peerings.some(each => each.Ways)
@@ -231,12 +196,12 @@ async function read(call: AgentCall<{ name?: string; format: string }>): Promise
   const name = nameOf(flags)
   const answer = await doing('reading peerings', client.call('GET', peeringPath(name), {}, [404]))
   if (answer.status === 404) throw new UserError(`No peering with name ${name} found.`)
-  const peering = client.parse(answer.body) as PeeringView
+  const peering = client.parse(answer.body)
   say(context, format === 'json' ? JSON.stringify(peering) : describe(peering, sameAgent))
 }
 
 /** The output of `peering read`. */
-function describe(peering: PeeringView, sameAgent: string): string {
+function describe(peering: PeeringJson, sameAgent: string): string {
   const { StreamStatus: stream } = peering
   const indented = (lines: string[]) => lines.map(line => `    ${line}`)
   const meta = pairs(peering.Meta)
@@ -277,7 +242,7 @@ function describe(peering: PeeringView, sameAgent: string): string {
 }
 
 /** Warns if the peer has never connected. Only the cluster that redeemed the token can connect. */
-function waiting({ Name: name, State: state, PeerID: peerId }: PeeringView, sameAgent: string): string[] {
+function waiting({ Name: name, State: state, PeerID: peerId }: PeeringJson, sameAgent: string): string[] {
   if (state !== 'PENDING' || peerId) return []
   return [
     `waiting for the peer to connect: it has not connected since the token was generated, or since this agent started or restored a snapshot`,
@@ -286,7 +251,7 @@ function waiting({ Name: name, State: state, PeerID: peerId }: PeeringView, same
 }
 
 /** Returns the lines on the age of imported data, which Consul's output does not have. */
-function ages({ Freshness: whole, ImportedFreshness: imported }: PeeringView['StreamStatus']): string[] {
+function ages({ Freshness: whole, ImportedFreshness: imported }: PeeringJson['StreamStatus']): string[] {
   if (!whole) return []
   const worst = (imported ?? []).toSorted(
     (a, b) =>
@@ -305,11 +270,11 @@ function ages({ Freshness: whole, ImportedFreshness: imported }: PeeringView['St
   ]
 }
 
-function freshness({ State: state, AgeMs: ageMs, Evidence: evidence }: FreshnessView): string {
+function freshness({ State: state, AgeMs: ageMs, Evidence: evidence }: Wire<typeof Freshness>): string {
   return describeFreshness({ state, ageMs, evidence })
 }
 
-function ways({ Ways: { Outgoing, Incoming } = { Outgoing: 'direct', Incoming: 'direct' } }: PeeringView): string {
+function ways({ Ways: { Outgoing, Incoming } = { Outgoing: 'direct', Incoming: 'direct' } }: PeeringJson): string {
   return `out ${Outgoing}, in ${Incoming}`
 }
 
@@ -318,8 +283,8 @@ function nameOf(flags: { name?: string }): string {
   return flags.name
 }
 
-function peeringPath(name: string): string {
-  return apiPath`/v1/peering/${name}`
+function peeringPath(name: string) {
+  return apiPath('/v1/peering/*', name)
 }
 
 function pairs(meta: Record<string, string> | undefined): string[] {

@@ -111,7 +111,7 @@ async function unexportService(call: AgentCall<Flags>): Promise<void> {
 
 /** Returns the sameness groups that have one of the consumers as a member. An agent that does not know the kind has none. */
 async function groupsWithAny({ client }: AgentCall, consumers: readonly Consumer[]): Promise<string[]> {
-  const groups = (await listIfKnown(client, 'sameness-group')) as { Name: string; Members?: Consumer[] }[]
+  const groups = await listIfKnown(client, 'sameness-group')
   return groups.filter(({ Members }) => consumers.some(each => includes(Members, each))).map(each => each.Name)
 }
 
@@ -122,8 +122,7 @@ function registerList(services: Command, context: CliContext): void {
     'List the exported services',
     context,
     async ({ client, flags }) => {
-      type Row = { Service: string; Consumers: { Peers?: string[]; Partitions?: string[] } }
-      const found = await doing('reading exported services', client.json<Row[]>('GET', '/v1/exported-services'))
+      const found = await doing('reading exported services', client.json('GET', '/v1/exported-services'))
       if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(found, undefined, 4))
       const rows = found.map(({ Service, Consumers: { Peers = [], Partitions = [] } }) => [
         Service,

@@ -34,7 +34,7 @@ export function registerServices(program: Command, context: CliContext): void {
     if (flags.id === undefined && args.length === 0) throw new UserError('Service deregistration requires at least one argument or -id.')
     const ids = flags.id === undefined ? (await definitionsOf(args, context)).map(idOf) : [flags.id]
     for (const id of ids) {
-      await doing(`deregistering service ${JSON.stringify(id)}`, client.call('PUT', apiPath`/v1/agent/service/deregister/${id}`))
+      await doing(`deregistering service ${JSON.stringify(id)}`, client.call('PUT', apiPath('/v1/agent/service/deregister/*', id)))
       say(context, `Deregistered service: ${id}`)
     }
   })

@@ -5,7 +5,6 @@ import { readSmallFile, readStdin } from '../../lib/host/user-input.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'
 import { appsPath } from '../../wire/apps.ts'
-import type { ShareResult } from '../../wire/shares.ts'
 import { type AgentCall, agentCommand, checkFormat, say, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { hostOperation } from '../host-operation.ts'
@@ -43,7 +42,7 @@ export function registerRemoveApp(program: Command, context: CliContext): void {
   const command = agentCommand<{ dryRun?: boolean; format: string }>(program, 'remove-app <name>', summary, context, async call => {
     const { flags, args } = call
     const format = checkFormat(flags.format)
-    const result = await hostOperation<ShareResult>(call, 'remove-app', 'DELETE', appsPath, { Name: args[0], DryRun: flags.dryRun })
+    const result = await hostOperation(call, 'remove-app', 'DELETE', appsPath, { Name: args[0], DryRun: flags.dryRun })
     say(
       context,
       format === 'json' ? JSON.stringify(result) : [...result.Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'),

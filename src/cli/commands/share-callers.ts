@@ -7,16 +7,9 @@ import { say, type AgentCall } from '../command.ts'
 import { printNotes } from '../known-names.ts'
 import { poll } from '../poll.ts'
 import { noAddress } from '../../lib/net/address.ts'
+import type { PeeringJson } from '../../wire/api/peering.ts'
 
-interface PeeringView {
-  Name: string
-  State: string
-  IsGuest?: boolean
-  IsKubernetes?: boolean
-  Ways?: { Incoming: string }
-}
-
-const readPeerings = (client: AgentCall['client']) => client.json<PeeringView[]>('GET', '/v1/peerings')
+const readPeerings = (client: AgentCall['client']) => client.json('GET', '/v1/peerings')
 
 export function isBarePeer(caller: string): boolean {
   return !caller.includes('@')
@@ -40,10 +33,10 @@ export async function expandCallers({ client }: AgentCall, callers: readonly str
 
 /** A host that only dials out opens its reverse sessions at its first share with a peer. The peer's calls fail until it has noticed them. */
 export async function awaitReverseSessions({ client, context }: AgentCall, callers: readonly string[]): Promise<void> {
-  const services = await client.json<Record<string, { TaggedAddresses?: { wan?: { Address: string } } }>>('GET', '/v1/agent/services')
+  const services = await client.json('GET', '/v1/agent/services')
   if (services['mesh-gateway']?.TaggedAddresses?.wan?.Address !== noAddress) return
   const read = async () => (await readPeerings(client)).filter(({ Name }) => callers.some(each => isSameName(each.split('@')[1]!, Name)))
-  const isReverse = ({ Ways }: PeeringView) => Ways?.Incoming === 'reverse'
+  const isReverse = ({ Ways }: PeeringJson) => Ways?.Incoming === 'reverse'
   await poll(async () => (await read()).every(each => each.State !== 'ACTIVE' || each.IsGuest || isReverse(each)), 15_000)
   for (const { Name, IsGuest } of (await read()).filter(each => !isReverse(each)))
     context.stderr.write(
@@ -64,7 +57,7 @@ export async function printImportSteps(
   const peers = callers.filter(each => isBarePeer(each) && !isOfPods(each))
   const pods = callers.filter(each => !isBarePeer(each) && isOfPods(each)).map(each => each.split('@'))
   if (wasShared || peers.length + pods.length === 0) return
-  const [datacenter] = await client.json<string[]>('GET', '/v1/catalog/datacenters')
+  const [datacenter] = await client.json('GET', '/v1/catalog/datacenters')
   const service = /[*,]/.test(args.join()) ? 'SERVICE' : args[0]
   for (const [caller, peer] of pods)
     say(context, `Next, at ${peer}: the pods of ${caller} call the host name ${service}.virtual.${datacenter}.consul`)

@@ -9,9 +9,9 @@ import { commandLine, withCommands } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
-import { type AppliedEntry, appliedPath, shareKey } from '../../mesh/records/applied-files.ts'
+import { appliedPath, shareKey } from '../../mesh/records/applied-files.ts'
 import { appsPath } from '../../wire/apps.ts'
-import { sharesPath, type ShareResult, type ShareRow, shareStateOf } from '../../wire/shares.ts'
+import { sharesPath, type ShareResult, shareStateOf } from '../../wire/shares.ts'
 import {
   agentCommand,
   checkFormat,
@@ -162,7 +162,7 @@ export function parseLifetime(text: string): string {
 /** Returns notes for the shares of a command that a file of `isthmus apply` lists, too. */
 async function listedShareNotes({ client, args }: AgentCall, callers: readonly string[]): Promise<string[]> {
   const keys = args.flatMap(service => callers.map(caller => shareKey(service, caller)))
-  const entries = await client.json<AppliedEntry[]>('GET', appliedPath).catch(() => [])
+  const entries = await client.json('GET', appliedPath).catch(() => [])
   const files = entries.flatMap(({ applied, isRemoved }) =>
     keys.flatMap(key => (applied.shares[key] && !isRemoved ? (applied.shares[key].file ?? applied.file) : [])),
   )
@@ -178,8 +178,8 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   const Services = args.flatMap(each => each.split(','))
   const body = { Callers: flags.with, DryRun: flags.dryRun, ...more }
   const result = await (flags.app
-    ? hostOperation<ShareResult>(call, '--app', method, appsPath, body)
-    : doing(method === 'PUT' ? 'sharing' : 'unsharing', client.json<ShareResult>(method, sharesPath, { body: { Services, ...body } })))
+    ? hostOperation(call, '--app', method, appsPath, body)
+    : doing(method === 'PUT' ? 'sharing' : 'unsharing', client.json(method, sharesPath, { body: { Services, ...body } })))
   const { Diff, Warnings, Commands } = result
   if (format === 'json') say(context, JSON.stringify(result))
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
@@ -226,7 +226,7 @@ async function demandRevoked(
 }
 
 async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags>): Promise<void> {
-  const all = await doing('listing shares', client.json<ShareRow[]>('GET', sharesPath))
+  const all = await doing('listing shares', client.json('GET', sharesPath))
   const chosen = all.filter(row => args.length === 0 || row.Service === '*' || args.some(each => isSameName(each, row.Service)))
   if (client.wasFiltered) printNotes(context, ['the token may not read all intentions, so callers are missing'])
   if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(chosen))

@@ -15,7 +15,8 @@ import { withNameFlags, type NameFlags } from '../name-flags.ts'
 import { withPlaceFlags } from '../place-flags.ts'
 import { applyServiceDefaults, serviceSource, withServiceFlags, type ServiceFlags } from '../service-flags.ts'
 import type { ServiceSource } from '../../registration/service-file.ts'
-import { sidecarsOf, type ServiceView } from '../../registration/sidecars-of.ts'
+import { sidecarsOf } from '../../registration/sidecars-of.ts'
+import type { AgentService } from '../../wire/api/agent.ts'
 
 interface SidecarFlags extends ProxyFlags, PlaceFlags, NameFlags, ServiceFlags {
   for?: string
@@ -149,7 +150,7 @@ export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, '
   const { cachedProxies } = await import('../../proxy/control/cache.ts')
   const kept = flags.cacheDir === undefined ? undefined : cachedProxies(flags.cacheDir).find(each => each.serviceId === flags.for)
   const signal = kept && AbortSignal.timeout(agentTimeoutMs)
-  let services: Record<string, ServiceView>
+  let services: Record<string, AgentService>
   try {
     const { status, body } = await doing(
       'retrieving the services of the agent',
@@ -158,7 +159,7 @@ export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, '
     // 503 means that no server is available to resolve the token. The agent may still have the proxy's configuration cached for this token,
     // so use the cached ID or the default ID of a sidecar.
     if (status === 503) return kept?.proxyId ?? sidecarId(flags.for!)
-    services = client.parse(body) as Record<string, ServiceView>
+    services = client.parse(body)
   } catch (error) {
     if (kept === undefined) throw error
     // The agent is down: start from the cache. The proxy connects to the agent once that is back.
@@ -180,6 +181,6 @@ export async function proxyIdOf(client: AgentClient, flags: Pick<SidecarFlags, '
 
 /** Returns false for a Consul agent, which has no /v1/acl/mode. */
 async function isEnforcing(client: AgentClient): Promise<boolean> {
-  const found = await client.json<{ Mode?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
+  const found = await client.json('GET', '/v1/acl/mode').catch(() => undefined)
   return found?.Mode === 'enforce'
 }

@@ -74,7 +74,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     const answer = await doing('restoring snapshot', call.client.call('PUT', '/v1/snapshot', { body, query }))
     say(context, 'Restored snapshot')
     const { Lines, Commands }: RestoreReport = answer.headers['content-type']?.includes('json')
-      ? (call.client.parse(answer.body) as RestoreReport)
+      ? call.client.parse(answer.body)
       : { Lines: answer.body.toString().match(/.+/g) ?? [] }
     for (const line of Lines) say(context, withFlags(withCommands(line, Commands), call))
   }).argument('[file]')
@@ -88,10 +88,7 @@ async function withFacts(file: string, asked: readonly string[], client: AgentCl
   const other = asked.find(each => each !== 'version' && each !== 'dc')
   if (other !== undefined) throw new UserError(`-append-filename takes version and dc, not ${JSON.stringify(other)}`)
   if (asked.length === 0) return file
-  const { Config } = await doing(
-    'querying agent',
-    client.json<{ Config: { Version: string; Datacenter: string } }>('GET', '/v1/agent/self'),
-  )
+  const { Config } = await doing('querying agent', client.json('GET', '/v1/agent/self'))
   const facts = [...(asked.includes('version') ? [Config.Version] : []), ...(asked.includes('dc') ? [Config.Datacenter] : [])]
   const { dir, name, ext } = parse(file)
   return join(dir, `${[name, ...facts].join('-')}${ext}`)

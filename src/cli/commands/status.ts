@@ -42,7 +42,7 @@ export const earlierServerNote =
 export async function completeStatus(client: AgentClient): Promise<Status> {
   // Proxies report their failures only on demand, so the problems would be incomplete without this wait.
   await completeSummary(client, { limit: 1, causes: 'true' })
-  return doing('reading the status', client.json<Status>('GET', statusPath))
+  return doing('reading the status', client.json('GET', statusPath))
 }
 
 /** Keeps only one partner, and the apps that are shared with it. */

@@ -7,22 +7,21 @@ import { doing } from '../../api-client/errors.ts'
 import { isLoopbackHost, hostOfUrl } from '../../lib/net/address.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { signInToken } from '../../wire/ui-views.ts'
-import type { TokenJson } from '../../wire/api/acl.ts'
 import { agentCommand, say } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { printNotes } from '../known-names.ts'
 
 export function registerUi(program: Command, context: CliContext): void {
   agentCommand(program, 'ui', 'Print a link that signs in to the web UI', context, async ({ client }) => {
-    const { location } = (await doing('finding the web UI', client.call('GET', '/', {}, [302, 404]))).headers
+    const { location } = (await doing('finding the web UI', client.request('GET', '/', {}, [302, 404]))).headers
     if (location === undefined) throw new UserError('this agent does not serve the web UI; restart it with --ui')
     if (client.address.startsWith('unix:')) throw new UserError('a browser cannot open a unix socket; give --http-addr HOST:PORT')
     const url = new URL(location, client.address)
     // The status 401 means that ACLs are off.
     const self = await doing('reading your token', client.call('GET', '/v1/acl/token/self', {}, [401]))
     if (self.status === 401) return say(context, url.href)
-    const body = signInToken(client.parse(self.body) as TokenJson, '10m')
-    const creating = client.json<{ SecretID: string }>('PUT', '/v1/acl/token', { body })
+    const body = signInToken(client.parse(self.body), '10m')
+    const creating = client.json('PUT', '/v1/acl/token', { body })
     say(context, `${url.href}#/?sign-in=${(await doing(`creating a link to ${url.href}`, creating)).SecretID}`)
     printNotes(context, [
       'the link works once, within 10 minutes, and signs in with your permissions for 12 hours',

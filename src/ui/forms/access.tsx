@@ -1,6 +1,8 @@
 /** Creates, edits and deletes ACL tokens and policies. Roles, node identities and datacenters stay as they are stored. */
 import { useState } from 'preact/hooks'
-import { api } from '../live/api.ts'
+import type { TokenJson, PolicyJson } from '../../wire/api/acl.ts'
+import { fillPath } from '../../wire/api/path.ts'
+import { api, withCas } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { confirmDelete, finish, Form, openDialog, type Action } from '../parts/dialog.tsx'
 import { Check, CopyField, Field, ListField, ServiceField } from '../parts/fields.tsx'
@@ -14,7 +16,7 @@ export const editToken = (before?: TokenJson) => openDialog(<TokenForm before={b
 export const editPolicy = (before?: PolicyJson) => openDialog(<PolicyForm before={before} />)
 
 function deletion(kind: 'token' | 'policy', id: string, name: string, consequence: string): Action | undefined {
-  const run = () => confirmDelete(`the ${kind} ${name || id}`, consequence, () => api('DELETE', `/v1/acl/${kind}/${id}`))
+  const run = () => confirmDelete(`the ${kind} ${name || id}`, consequence, () => api('DELETE', fillPath(`/v1/acl/${kind}/*`, id)))
   return isBuiltIn(id) ? undefined : { text: 'Delete', isDangerous: true, run }
 }
 
@@ -30,8 +32,8 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
     ['Expires', before?.ExpirationTime && date(before.ExpirationTime)],
   ] as const
   const run = async () => {
-    if (!before) return setSecret((await api<{ SecretID: string }>('PUT', '/v1/acl/token', token)).SecretID)
-    await api('PUT', `/v1/acl/token/${before.AccessorID}?cas=${before.ModifyIndex}`, token)
+    if (!before) return setSecret((await api('PUT', '/v1/acl/token', token)).SecretID)
+    await api('PUT', withCas(fillPath('/v1/acl/token/*', before.AccessorID), before.ModifyIndex), token)
     finish('Saved the token')
   }
   if (secret) {
@@ -91,7 +93,7 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
 function PolicyForm({ before }: { before: PolicyJson | undefined }) {
   const [policy, setPolicy] = useState<Partial<PolicyJson>>(before ?? { Rules: exampleRules })
   const run = async () => {
-    await api('PUT', before ? `/v1/acl/policy/${before.ID}?cas=${before.ModifyIndex}` : '/v1/acl/policy', policy)
+    await api('PUT', before ? withCas(fillPath('/v1/acl/policy/*', before.ID), before.ModifyIndex) : '/v1/acl/policy', policy)
     finish(`Saved the policy ${policy.Name}`)
   }
   const remove = before && deletion('policy', before.ID, before.Name, 'Tokens and roles that have it lose its rules at once.')

@@ -5,9 +5,10 @@
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import type { Entry, WhatIfAnswer } from '../../wire/ui-views.ts'
+import { fillPath } from '../../wire/api/path.ts'
 import { withRemovals } from './removals.ts'
 import { entryText } from '../entries.ts'
-import { api, conflict, readEntry } from '../live/api.ts'
+import { api, conflict, readEntry, withCas } from '../live/api.ts'
 import { finish, Form, type Action } from '../parts/dialog.tsx'
 import { Icon } from '../parts/icon.tsx'
 import { Name, Notice, Status } from '../parts/status.tsx'
@@ -43,13 +44,14 @@ function asWritten(before: Entry | null, entry: Entry): object {
  * Returns the API path of an entry. Browsers drop the path segments `.` and `..`, even if escaped. For these two names, the slash before
  * the name is escaped, so that the name is not a segment of its own.
  */
-const pathOf = ({ Kind, Name }: Entry) => `/v1/config/${Kind}${/^\.\.?$/.test(Name) ? '%2F' : '/'}${encodeURIComponent(Name)}`
+const pathOf = ({ Kind, Name }: Entry) =>
+  fillPath('/v1/config/*', `${Kind}${/^\.\.?$/.test(Name) ? '%2F' : '/'}${encodeURIComponent(Name)}`)
 
 export async function preview(changes: Change[]): Promise<Previewed> {
   // Reject a new name with unprintable characters. The agent refuses them in a URL path, so the entry could not be deleted later.
   const unprintable = changes.find(({ before, after }) => !before && /[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/u.test(after?.Name ?? ''))
   if (unprintable) throw new Error(`The name of ${titleOf(unprintable)} has an invisible character. Type it again.`)
-  const Write = changes.flatMap(({ before, after }) => (after ? asWritten(before, after) : []))
+  const Write = changes.flatMap(({ before, after }) => (after ? { ...asWritten(before, after) } : []))
   const Delete = changes.flatMap(({ before, after }) => (before && !after ? { Kind: before.Kind, Name: before.Name } : []))
   return { changes, answer: await api('POST', '/v1/isthmus/whatif', { Write, Delete }) }
 }
@@ -58,9 +60,11 @@ export async function preview(changes: Change[]): Promise<Previewed> {
 async function save(changes: readonly Change[]): Promise<void> {
   for (const [i, change] of changes.entries()) {
     const { before, after } = change
-    const cas = `?cas=${before?.ModifyIndex ?? 0}`
+    const cas = before?.ModifyIndex ?? 0
     try {
-      const isDone = await (after ? api('PUT', `/v1/config${cas}`, asWritten(before, after)) : api('DELETE', `${pathOf(before!)}${cas}`))
+      const isDone = await (after
+        ? api('PUT', withCas('/v1/config', cas), asWritten(before, after))
+        : api('DELETE', withCas(pathOf(before!), cas)))
       if (isDone !== true) throw conflict(titleOf(change))
     } catch (cause) {
       throw i === 0 ? cause : new Error(`${messageOf(cause)}\nAlready saved: ${changes.slice(0, i).map(titleOf).join(', ')}.`, { cause })

@@ -3,14 +3,14 @@
  * the whole guest.
  */
 import { useState } from 'preact/hooks'
-import type { GuestCertificate, GuestInstructions, GuestView } from '../../wire/guests.ts'
-import { api } from '../live/api.ts'
+import type { GuestCertificate, GuestView } from '../../wire/guests.ts'
+import { fillPath } from '../../wire/api/path.ts'
+import type { RequestOf } from '../../wire/api/api.ts'
+import { api, withCas } from '../live/api.ts'
 import { confirmDelete, finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
 import { CopyField, Field } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
 import { go } from '../route.ts'
-
-export const guestsUrl = '/v1/isthmus/guests'
 
 type Known = Pick<GuestView, 'Name' | 'CAs' | 'Callers' | 'ModifyIndex'>
 
@@ -25,7 +25,7 @@ export function removeCredential(guest: Known, what: string, credential: string)
 
 export function showInstructions(name: string): void {
   openLoaded(async () => {
-    const { Text, Notes } = await api<GuestInstructions>('GET', `${guestsUrl}/${encodeURIComponent(name)}/instructions`)
+    const { Text, Notes } = await api('GET', fillPath('/v1/isthmus/guests/:name/instructions', encodeURIComponent(name)))
     return (
       <Form title={`Instructions for ${name}`}>
         {Notes.map(each => (
@@ -47,8 +47,8 @@ function bodyOf({ CAs, Callers }: Known, removed = '') {
   return { CAs: pems(CAs), Callers: callers.filter(each => each.Certificates.length + each.SubjectAltNames.length > 0) }
 }
 
-const write = ({ Name, ModifyIndex }: Known, body: object) =>
-  api<{ Warnings: string[] }>('PUT', `${guestsUrl}/${encodeURIComponent(Name)}?cas=${ModifyIndex}`, body)
+const write = ({ Name, ModifyIndex }: Known, body: RequestOf<'PUT', '/v1/isthmus/guests/:name'>) =>
+  api('PUT', withCas(fillPath('/v1/isthmus/guests/:name', encodeURIComponent(Name)), ModifyIndex), body)
 
 function CredentialForm({ guest }: { guest: Known | undefined }) {
   const [name, setName] = useState(guest?.Name ?? '')

@@ -1,6 +1,5 @@
 /** The forms that import a peer's service for a caller, and withdraw that. The agent computes the change. */
 import { useState } from 'preact/hooks'
-import type { ImportResult } from '../../wire/import-requests.ts'
 import type { ImportRow } from '../../wire/imports.ts'
 import type { Entry } from '../../wire/ui-views.ts'
 import { api, readEntry } from '../live/api.ts'
@@ -15,7 +14,7 @@ type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
 async function previewImport(method: 'PUT' | 'DELETE', { Service, Peer, Caller }: Pair, host = '') {
   const target = `${Service}@${Peer}`
   const body = { Services: [target], Callers: [Caller], ...(host && { Hosts: [host] }) }
-  const send = (DryRun: boolean) => api<ImportResult>(method, '/v1/isthmus/imports', { ...body, DryRun })
+  const send = (DryRun: boolean) => api(method, '/v1/isthmus/imports', { ...body, DryRun })
   const entries = (await send(true)).Entries as Entry[]
   if (entries.length === 0) throw new Error(`${target} is already ${method === 'PUT' ? 'imported' : 'withdrawn'} for ${Caller}.`)
   const changes = await Promise.all(entries.map(async after => ({ before: await readEntry(after.Kind, after.Name), after })))

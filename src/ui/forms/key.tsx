@@ -1,11 +1,13 @@
 /** Writes and deletes a key of the key-value store, by check-and-set. A write preserves the key's flags and lock. */
 import { useState } from 'preact/hooks'
 import type { KeyView } from '../../wire/ui-views.ts'
-import { api, conflict } from '../live/api.ts'
+import { fillPath } from '../../wire/api/path.ts'
+import { api, conflict, withCas } from '../live/api.ts'
 import { confirmDelete, finish, Form, openDialog } from '../parts/dialog.tsx'
 import { Field } from '../parts/fields.tsx'
 import { go } from '../route.ts'
 import { messageOf } from '../text.ts'
+import { withQuery } from '../live/views.ts'
 
 /** Returns the key's value as text, or undefined if it is not valid UTF-8. */
 export function textOf({ base64 }: KeyView): string | undefined {
@@ -21,8 +23,10 @@ async function write(key: string, before: KeyView | undefined, text?: string): P
   const { modifyIndex = 0, flags = '0' } = before ?? {}
   const fitsInPath = !/[^\p{L}\p{M}\p{N}\p{P}\p{S} ]|(?:^|\/)\.{1,2}(?:\/|$)|^\/|\/\//u.test(key)
   if (fitsInPath) {
-    const path = `/v1/kv/${key.split('/').map(encodeURIComponent).join('/')}?cas=${modifyIndex}`
-    return text === undefined ? api('DELETE', path) : api('PUT', `${path}&flags=${flags}`, text)
+    const path = fillPath('/v1/kv/*', key.split('/').map(encodeURIComponent).join('/'))
+    return text === undefined
+      ? api('DELETE', withCas(path, modifyIndex))
+      : api('PUT', withQuery(path, { cas: String(modifyIndex), flags }), text)
   }
   // This key cannot be put into a URL path, so use a transaction, which accepts any key but only smaller values.
   const Value = btoa(Array.from(new TextEncoder().encode(text), byte => String.fromCharCode(byte)).join(''))

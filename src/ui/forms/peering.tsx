@@ -1,7 +1,7 @@
 /** The forms for the two steps of a peering: one cluster creates an invitation or a token, and the other one enters it. */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
-import type { EstablishResult, InviteResult } from '../../wire/invitation.ts'
+import type { InviteResult } from '../../wire/invitation.ts'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'
@@ -37,7 +37,7 @@ function usePeerName(known: Known) {
 function InviteForm(known: Known) {
   const { name, field, request } = usePeerName(known)
   const [made, setMade] = useState<InviteResult>()
-  const run = async () => setMade(await api<InviteResult>('POST', '/v1/isthmus/invitations', { PeerName: request().PeerName }))
+  const run = async () => setMade(await api('POST', '/v1/isthmus/invitations', { PeerName: request().PeerName }))
   if (made)
     return (
       <Secret label="Invitation" name={name} value={made.Invitation} isNew={!known.name} warnings={made.Warnings}>
@@ -79,7 +79,7 @@ function TokenForm(known: Known) {
   const [addresses, setAddresses] = useState('')
   const [made, setMade] = useState('')
   const run = async () => {
-    const answer = await api<{ PeeringToken: string }>('POST', '/v1/peering/token', {
+    const answer = await api('POST', '/v1/peering/token', {
       ...request(),
       ServerExternalAddresses: words(addresses),
     })
@@ -110,7 +110,7 @@ function EstablishForm(known: Known) {
   const { name, field, request } = usePeerName(known)
   const [token, setToken] = useState('')
   const run = async () => {
-    const { Warnings = [] } = await api<EstablishResult>('POST', '/v1/peering/establish', { ...request(), PeeringToken: token.trim() })
+    const { Warnings = [] } = await api('POST', '/v1/peering/establish', { ...request(), PeeringToken: token.trim() })
     finish([`Established the peering with ${name}`, ...Warnings].join('. '))
     go('peer', { name })
   }

@@ -1,6 +1,5 @@
 /** The forms that open and close a port which leads to a peer's service. The preview shows the agent's dry run. */
 import { useState } from 'preact/hooks'
-import type { PortResult } from '../../wire/apps.ts'
 import { api } from '../live/api.ts'
 import { finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
 import { Field, ServiceField } from '../parts/fields.tsx'
@@ -11,7 +10,7 @@ import { Review } from './share.tsx'
 export const portCaller = 'host'
 
 async function preview(method: 'PUT' | 'DELETE', body: object, message: string) {
-  const send = (DryRun: boolean) => api<PortResult>(method, '/v1/isthmus/ports', { ...body, DryRun })
+  const send = (DryRun: boolean) => api(method, '/v1/isthmus/ports', { ...body, DryRun })
   return { ...(await send(true)), service: portCaller, save: () => send(false).then(() => finish(message)) }
 }
 

@@ -5,7 +5,7 @@
 import { useState } from 'preact/hooks'
 import { withFieldNames } from '../../wire/field-names.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { ShareResult, ShareRow, sharesPath as path } from '../../wire/shares.ts'
+import type { ShareResult, ShareRow } from '../../wire/shares.ts'
 import type { ServiceRow } from '../../wire/ui-views.ts'
 import { api, readEntry } from '../live/api.ts'
 import { useView } from '../live/views.ts'
@@ -18,7 +18,7 @@ import { DetachedProxies } from './detached-proxies.tsx'
 import { demandLocal, typedService } from './typed-names.ts'
 
 /** The paths are repeated here, because importing their values would add the schemas to the browser's bundle. */
-export const sharesPath: typeof path = '/v1/isthmus/shares'
+export const sharesPath = '/v1/isthmus/shares'
 export const appsPath = '/v1/isthmus/apps'
 
 const lifetimes = [
@@ -37,7 +37,7 @@ interface Previewed extends ShareResult {
 
 async function preview(method: 'PUT' | 'DELETE', service: string, terms: object, app?: object): Promise<Previewed> {
   const subject = app ? { Name: service, ...app } : { Services: [service] }
-  const send = (DryRun: boolean) => api<ShareResult>(method, app ? appsPath : sharesPath, { ...subject, ...terms, DryRun })
+  const send = (DryRun: boolean) => api(method, app ? appsPath : sharesPath, { ...subject, ...terms, DryRun })
   return {
     ...(await send(true)),
     service,
@@ -59,7 +59,7 @@ export const editShare = (row: ShareRow, renews = isExpired(row)) =>
 /** Opens the form that renews the caller's expired share of the service. If there is no expired share, the form creates a new one. */
 export function openShare(service: string, { service: caller, peer }: ServiceName): void {
   openLoaded(async () => {
-    const rows = await api<ShareRow[]>('GET', sharesPath)
+    const rows = await api('GET', sharesPath)
     const row = rows.find(each => isExpired(each) && isSame(each.Service, service) && isSame(each.Caller, caller) && each.Peer === peer)
     return <ShareForm service={service} caller={caller} peer={peer} row={row} renews={row !== undefined} />
   })

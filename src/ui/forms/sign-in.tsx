@@ -1,6 +1,7 @@
 /** Signs in with the secret of an ACL token. The agent checks it before the browser stores it. */
 import { useState } from 'preact/hooks'
 import { signInToken } from '../../wire/ui-views.ts'
+import { fillPath } from '../../wire/api/path.ts'
 import { api } from '../live/api.ts'
 import { partition, token } from '../live/state.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'
@@ -17,10 +18,10 @@ export async function signInByLink(): Promise<void> {
   if (scope.token === '') return
   remember('sign-in', '')
   try {
-    const link = await api<TokenJson>('GET', '/v1/acl/token/self', undefined, scope)
+    const link = await api('GET', '/v1/acl/token/self', undefined, scope)
     if (!link.ExpirationTime) throw new Error('its token does not expire')
-    const { SecretID } = await api<{ SecretID: string }>('PUT', '/v1/acl/token', signInToken(link, '12h'), scope)
-    await api('DELETE', `/v1/acl/token/${link.AccessorID}`, undefined, { ...scope, token: SecretID })
+    const { SecretID } = await api('PUT', '/v1/acl/token', signInToken(link, '12h'), scope)
+    await api('DELETE', fillPath('/v1/acl/token/*', link.AccessorID), undefined, { ...scope, token: SecretID })
     token.set(SecretID)
   } catch (error) {
     openDialog(<SignInForm problem={`This link does not work (${messageOf(error)}). A link works once, within 10 minutes.`} />)
@@ -32,7 +33,7 @@ function SignInForm({ problem }: { problem?: string }) {
   const run = async () => {
     const secret = typed.trim()
     if (!/^[ -~]+$/.test(secret)) throw new Error('This is not the secret of a token. Paste its SecretID.')
-    const self = await api<TokenJson>('GET', '/v1/acl/token/self', undefined, { token: secret, partition: '' })
+    const self = await api('GET', '/v1/acl/token/self', undefined, { token: secret, partition: '' })
     // A token of a partition has no rights in any other.
     if (self.Partition && partition.value && partition.value !== self.Partition) go('', { partition: self.Partition })
     token.set(secret)

@@ -1,7 +1,8 @@
 /** One-off requests to the agent, as opposed to live views. All writes use the public API. */
 import { Refusal } from '../../wire/field-names.ts'
 import type { AccessReport } from '../../wire/access-report.ts'
-import { viewsPath, type Entry, type ViewName, type Views, type ViewsAnswer } from '../../wire/ui-views.ts'
+import { viewsPath, type Entry, type ViewName, type Views } from '../../wire/ui-views.ts'
+import type { Method, RequestPath, RequestOf, ResponseOf } from '../../wire/api/api.ts'
 import { applyUpdate, foreignAnswer, scopeHeaders } from './feed.ts'
 import { agentUrl, presentScope, State, token } from './state.ts'
 import { announce, withQuery, type Parameters } from './views.ts'
@@ -13,7 +14,12 @@ export const lastAccess = new State<AccessReport | undefined>(undefined)
 token.listeners.add(() => lastAccess.set(undefined))
 
 /** Sends a string body unchanged, and any other body as JSON. Unless the status is 2xx, throws an error with the agent's message. */
-export async function api<Answer = unknown>(method: string, path: string, body?: unknown, scope = presentScope()): Promise<Answer> {
+export async function api<M extends Method, Path extends RequestPath<M>>(
+  method: M,
+  path: Path,
+  body?: RequestOf<M, Path>,
+  scope = presentScope(),
+): Promise<ResponseOf<M, Path>> {
   const response = await fetch(agentUrl + path, {
     method,
     headers: scopeHeaders(scope),
@@ -34,12 +40,17 @@ export async function api<Answer = unknown>(method: string, path: string, body?:
   const header = response.headers.get('X-Isthmus-Access')
   const report = header ? (JSON.parse(header) as AccessReport) : method !== 'GET' && answer?.Access
   if (report) lastAccess.set(report)
-  return answer as Answer
+  return answer as ResponseOf<M, Path>
+}
+
+/** Makes a write conditional on the record's `ModifyIndex`; 0 requires that the record does not exist. */
+export function withCas<Path extends string>(path: Path, modifyIndex: number): Path {
+  return withQuery(path, { cas: String(modifyIndex) })
 }
 
 async function readView<Name extends ViewName>(name: Name, parameters: Parameters): Promise<Views[Name]> {
   const key = withQuery(name, parameters)
-  const { views } = await api<ViewsAnswer>('GET', withQuery(viewsPath, { view: `:${key}` }))
+  const { views } = await api('GET', withQuery(viewsPath, { view: `:${key}` }))
   const { value, error } = applyUpdate(undefined, views[key]!)
   if (error) throw new Error(error.text)
   return value as Views[Name]

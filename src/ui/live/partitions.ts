@@ -11,7 +11,7 @@ export const partitions = new State<readonly string[]>([])
 
 export async function loadPartitions(): Promise<void> {
   const secret = token.value
-  const found = await api<{ Name: string; DeletedAt?: string }[]>('GET', '/v1/partitions', undefined, {
+  const found = await api('GET', '/v1/partitions', undefined, {
     token: secret,
     partition: '',
   }).catch(() => undefined)

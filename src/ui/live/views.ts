@@ -119,6 +119,8 @@ for (const { listeners } of [token, partition]) {
 }
 
 /** Builds a string such as `name?a=1`, and leaves out empty parameters. */
+/** The result has the type of `name`, because a query does not change which route a path is for. */
+export function withQuery<Name extends string>(name: Name, parameters?: Parameters): Name
 export function withQuery(name: string, parameters: Parameters = {}): string {
   const pairs = Object.entries(parameters).flatMap(([key, values]) => [values].flat().flatMap(value => (value ? [[key, value]] : [])))
   return pairs.length === 0 ? name : `${name}?${new URLSearchParams(pairs).toString()}`

@@ -1,4 +1,5 @@
 /** ACL tokens and policies. The lists hold no secrets. */
+import type { TokenJson } from '../../wire/api/acl.ts'
 import { editPolicy, editToken } from '../forms/access.tsx'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Tabs } from '../parts/page.tsx'

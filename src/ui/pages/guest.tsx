@@ -4,11 +4,11 @@
  */
 import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
-import type { GuestCertificate, GuestList, GuestView } from '../../wire/guests.ts'
-import { addCredential, guestsUrl, removeCredential, showInstructions } from '../forms/guest.tsx'
+import type { GuestCertificate, GuestView } from '../../wire/guests.ts'
+import { addCredential, removeCredential, showInstructions } from '../forms/guest.tsx'
 import { api } from '../live/api.ts'
 import type { Loaded } from '../live/feed.ts'
-import { useView } from '../live/views.ts'
+import { useView, withQuery } from '../live/views.ts'
 import { confirmDelete } from '../parts/dialog.tsx'
 import { Card, Empty, Show } from '../parts/page.tsx'
 import { PartnerProblems } from '../parts/partner.tsx'
@@ -43,7 +43,7 @@ function useGuest({ name, modifyIndex }: Peering): Loaded<GuestView[]> {
   const [loaded, setLoaded] = useState<Loaded<GuestView[]>>({})
   useEffect(() => {
     let isLatest = true
-    api<GuestList>('GET', `${guestsUrl}?name=${name}`).then(
+    api('GET', withQuery('/v1/isthmus/guests', { name })).then(
       ({ Guests }) => isLatest && setLoaded({ value: Guests }),
       (error: unknown) => isLatest && setLoaded({ error: { status: 0, text: messageOf(error) } }),
     )

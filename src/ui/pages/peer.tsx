@@ -1,5 +1,6 @@
 /** One peer: its problems, what is shared in each direction, its usage, and last the details of its stream. */
 import type { Peering } from '../../mesh/peering/peering.ts'
+import { fillPath } from '../../wire/api/path.ts'
 import { createPeeringToken, enterPeeringToken, invite } from '../forms/peering.tsx'
 import { editSplit } from '../forms/split.tsx'
 import { api } from '../live/api.ts'
@@ -53,7 +54,7 @@ function Actions(peering: Peering) {
       `the peering with ${name}`,
       'Calls between the two clusters stop, and the imported services are removed. Shares and ports stay. To connect again, you need a new token.',
       async () => {
-        await api('DELETE', `/v1/peering/${name}`)
+        await api('DELETE', fillPath('/v1/peering/*', name))
         go('peers')
       },
     )

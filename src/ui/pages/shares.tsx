@@ -26,7 +26,7 @@ function useShares(): Loaded<ShareRow[]> {
   useEffect(() => {
     if (exports.value === undefined) return setShares({})
     let isLatest = true
-    api<ShareRow[]>('GET', sharesPath).then(
+    api('GET', sharesPath).then(
       value => isLatest && setShares({ value }),
       (error: unknown) => isLatest && setShares({ error: { status: 0, text: messageOf(error) } }),
     )

@@ -44,7 +44,7 @@ export interface AgentSelf {
   }
   Coord: unknown
   Member: MemberJson
-  Stats: Record<string, Record<string, string | undefined> | undefined>
+  Stats: Record<string, Record<string, string>>
   Meta: Record<string, string>
   xDS?: { SupportedProxies: { envoy: string[] }; Port?: number; Ports: { Plaintext: number; TLS: number } }
 }

@@ -10,7 +10,7 @@ export interface InPartition {
 }
 
 /** The JSON of a record that belongs to an admin partition. */
-export type RecordJson<Schema> = Wire<Schema> & InPartition
+export type RecordJson<Schema> = Wire<Schema> & { Partition?: string }
 
 export interface Indexes {
   CreateIndex: number

@@ -43,7 +43,7 @@ export interface KvPair extends Indexes, InPartition {
 export interface KvApi {
   /** With `?keys` the response lists names, and with `?raw` it is the value. */
   'GET /v1/kv/*': { response: KvPair[] | string[]; content: 'text/plain' }
-  'PUT /v1/kv/*': { request: Uint8Array | string; response: boolean }
+  'PUT /v1/kv/*': { request: Uint8Array | string | object; response: boolean }
   'DELETE /v1/kv/*': { response: boolean }
   'PUT /v1/session/create': { request: typeof SessionRequest; response: { ID: string } }
   'PUT /v1/session/destroy/*': { response: boolean }

@@ -18,7 +18,10 @@ export const CreateJoinToken = z.object({
 /** Also accepts fields that clients send back from a read. `DisableGossip` is ignored, because there is no gossip. */
 export const PartitionRequest = Partition.extend({ deletedAt: z.string().nullable().optional(), disableGossip: z.boolean().optional() })
 
-export type PartitionJson = Wire<typeof Partition>
+export type PartitionJson = Wire<typeof Partition> & {
+  /** The number of records of each kind; only in the response to a read with `?contents`. */
+  Contents?: Record<string, number>
+}
 
 export interface RaftServer {
   ID: string
@@ -112,8 +115,8 @@ export interface OperatorApi {
   'GET /v1/operator/backup': { response: { SavedAt?: string; Failure?: string } }
   'GET /v1/snapshot': { content: 'application/x-gzip' }
   'PUT /v1/snapshot': { request: Uint8Array; response: RestoreReport | undefined; content: 'text/plain' }
-  'GET /v1/snapshot/key': { response: { File?: string; ID: string } }
-  'PUT /v1/snapshot/key': { response: { File?: string; ID: string; Records: number } }
+  'GET /v1/snapshot/key': { response: { File: string; ID: string } }
+  'PUT /v1/snapshot/key': { response: { File: string; ID: string; Records: number } }
   'GET /v1/status/leader': { response: string }
   'GET /v1/status/peers': { response: string[] }
   'GET /v1/internal/isthmus/data-format': { response: number }
@@ -123,8 +126,7 @@ export interface OperatorApi {
   'GET /v1/isthmus/audit': { response: AuditRecord[] }
   'GET /v1/partitions': { response: PartitionJson[] }
   'PUT /v1/partition': { request: typeof PartitionRequest; response: PartitionJson }
-  /** `?contents` adds the number of records of each kind. */
-  'GET /v1/partition/*': { response: PartitionJson & { Contents?: Record<string, number> } }
+  'GET /v1/partition/*': { response: PartitionJson }
   'PUT /v1/partition/*': { request: typeof PartitionRequest; response: PartitionJson }
   'DELETE /v1/partition/*': { response: undefined }
 }

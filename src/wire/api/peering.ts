@@ -36,6 +36,7 @@ export interface PeeringApi {
   'DELETE /v1/peering/*': { response: undefined }
   'GET /v1/exported-services': { response: { Service: string; Consumers: { Peers?: string[]; Partitions?: string[] } }[] }
   'POST /v1/isthmus/invitations': { request: typeof InviteRequest; response: InviteResult }
+  /** Clears the report of a copied peer. With `?refused-keys`, its refused keys are accepted again. */
   'DELETE /v1/isthmus/copies/*': { response: EmptyJson }
   'PUT /v1/isthmus/partners/*': { request: typeof PartnerUpdate; response: EmptyJson }
   'POST /v1/isthmus/offboard': { request: typeof OffboardRequest; response: Removal }

@@ -4,7 +4,6 @@ import { join } from 'node:path'
 import t from 'tap'
 import { Host } from '../../../src/cli/commands/up/host.ts'
 import type { ShareRow } from '../../../src/wire/shares.ts'
-import type { Status } from '../../../src/wire/status.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { needsLinux } from '../../support/needs.ts'
 import { until } from '../../support/processes.ts'
@@ -55,7 +54,7 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
     t.match(await acme.run('share hook --with vendor --path /d'), { stderr: /lists this share/ })
     const client = new Host(acme.directory).client()
     const differing = async () =>
-      (await client.json<Status>('GET', '/v1/isthmus/status')).Partners[0]!.Problems.find(each => each.Kind === 'file-differs')
+      (await client.json('GET', '/v1/isthmus/status')).Partners[0]!.Problems.find(each => each.Kind === 'file-differs')
     t.match(await until('the difference is reported', differing), { Peer: 'vendor', Text: /terms of hook for host@vendor differ/ })
   })
 

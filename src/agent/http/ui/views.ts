@@ -15,7 +15,6 @@ import { appRows } from '../../sharing/apps.ts'
 import { sharingView } from '../../sharing/sharing-view.ts'
 import { sharingSource, viewerOf } from '../access/sharing.ts'
 import { encodeConfigEntry } from '../../../wire/config-entry-json.ts'
-import type { TokenJson, PolicyJson } from '../../../wire/api/acl.ts'
 import { auditKinds, auditRecords, readsAudit } from '../endpoints/operator/audit.ts'
 import { readsStatus, readStatus } from '../endpoints/peering/status.ts'
 import { everythingRead, whyReport } from '../endpoints/traffic/why.ts'
@@ -180,12 +179,12 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
       const acl = enabledAcl(call)
       // Depend on the policies too, because tokens are shown with the current names of their policies.
       reads.read(acl.policies.policies())
-      return reads.read(acl.tokens.list()).map(each => encode(AclToken, { ...each, secretId: '' }) as TokenJson)
+      return reads.read(acl.tokens.list()).map(each => encode(AclToken, { ...each, secretId: '' }))
     },
   },
   policies: {
     needs: readsAcl,
-    read: (call, reads) => reads.read(enabledAcl(call).policies.policies()).map(each => encode(AclPolicy, each) as PolicyJson),
+    read: (call, reads) => reads.read(enabledAcl(call).policies.policies()).map(each => encode(AclPolicy, each)),
   },
 }
 

@@ -3,10 +3,11 @@ import type { Command } from 'commander'
 import { doing, hasReason } from '../../../api-client/errors.ts'
 import { secretIn } from '../../../api-client/token.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
 import { registerAuthMethods, registerBindingRules } from './login.ts'
 import { registerAclMode } from './mode.ts'
 import { registerAclPolicies, registerAclRoles } from './policy.ts'
-import { show, tokenText, type TokenView } from './text.ts'
+import { show, tokenText } from './text.ts'
 import { registerAclTemplates } from './template.ts'
 import { registerAclTokens } from './token.ts'
 import { agentCommand, checkFormat, readTextValue, say, withFormat } from '../../command.ts'
@@ -32,7 +33,7 @@ export function registerAcl(program: Command, context: CliContext): void {
     // An argument that does not look like a UUID is a file name, as in Consul.
     const source = secret === undefined || /^(?:[-@]|[0-9a-f-]{36}$)/i.test(secret) ? secret : `@${secret}`
     const body = source === undefined ? undefined : { BootstrapSecret: (await readTextValue(source, 'the secret', context)).trim() }
-    const token = await call.client.json<TokenView>('PUT', '/v1/acl/bootstrap', { body }).catch((error: Error) => {
+    const token = await call.client.json('PUT', '/v1/acl/bootstrap', { body }).catch((error: Error) => {
       // Keep the advice on the same line, because scripts extract the reset index from the whole output.
       const next = hasReason(error, 'already-bootstrapped')
         ? '; if the management token is lost, write that number into the file acl-bootstrap-reset in the data_dir of this server, and try again (docs/acl.md)'
@@ -52,7 +53,7 @@ export function registerAcl(program: Command, context: CliContext): void {
     const Token = secretIn(await readTextValue(token, 'the token', context))
     // After a failed command in a pipe, an empty secret would remove the present token.
     if (token === '-' && Token === '') throw new UserError(`Standard input has no token. To remove the token, pass '' instead of -`)
-    await doing('setting token', client.call('PUT', `/v1/agent/token/${path}`, { body: { Token } }))
+    await doing('setting token', client.call('PUT', apiPath('/v1/agent/token/*', path), { body: { Token } }))
     say(context, `ACL token ${JSON.stringify(name)} set successfully`)
   })
     .argument('[type]', `one of ${Object.keys(agentTokens).join(', ')}`)

@@ -89,20 +89,20 @@ function malformed(kind: string, text: string): UserError {
 
 type Kind = 'policy' | 'role' | 'token' | 'binding-rule'
 
-const lists: Record<Kind, { path: string; what: string }> = {
+const lists = {
   policy: { path: '/v1/acl/policies', what: 'policy' },
   role: { path: '/v1/acl/roles', what: 'role' },
   token: { path: '/v1/acl/tokens', what: 'token' },
   'binding-rule': { path: '/v1/acl/binding-rules', what: 'rule' },
-}
+} as const
 
 /** Expands an ID prefix to the full ID. Throws if no ID, or more than one, begins with it. */
 export async function wholeId(client: AgentClient, kind: Kind, begin: string): Promise<string> {
   if (begin.length === 36) return begin
   if (kind === 'token' && begin === 'anonymous') return anonymousAccessorId
   const { path, what } = lists[kind]
-  const all = await client.json<{ ID?: string; AccessorID?: string }[]>('GET', path)
-  const ids = all.map(each => each.ID ?? each.AccessorID ?? '').filter(id => id.startsWith(begin.toLowerCase()))
+  const all = await client.json('GET', path)
+  const ids = all.map(each => ('ID' in each ? each.ID : each.AccessorID)).filter(id => id.startsWith(begin.toLowerCase()))
   const refuse = (why: string) => new UserError(`Error determining ${what} ID: ${why}`)
   if (begin === '' || ids.length === 0) throw refuse(`No such ${what} ID with prefix: ${begin}`)
   if (ids.length > 1) throw refuse(`${ids.length} IDs begin with ${begin}; give more characters`)
@@ -113,7 +113,7 @@ export async function wholeId(client: AgentClient, kind: Kind, begin: string): P
 export async function idOf(client: AgentClient, kind: 'policy' | 'role', { id, name }: { id?: string; name?: string }): Promise<string> {
   if (id) return wholeId(client, kind, id)
   if (!name) throw new UserError(`Must specify either the -id or -name parameters`)
-  const all = await client.json<{ ID: string; Name: string }[]>('GET', lists[kind].path)
+  const all = await client.json('GET', lists[kind].path)
   const found = all.find(each => each.Name.toLowerCase() === name.toLowerCase())
   if (found) return found.ID
   throw new UserError(`Error determining ${kind} ID: No such ${kind} with name${kind === 'policy' ? ':' : ''} ${name}`)

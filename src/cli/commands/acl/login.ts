@@ -6,33 +6,9 @@ import { UserError } from '../../../lib/user-error.ts'
 import { variablesOf, wholeId } from './grants.ts'
 import { fields, metaRows, show } from './text.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
+import type { AuthMethodJson, BindingRuleJson } from '../../../wire/api/acl.ts'
 import { agentCommand, checkFormat, durationText, readTextValue, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-
-interface Stored {
-  /** Absent in the `default` partition. */
-  Partition?: string
-  CreateIndex?: number
-  ModifyIndex?: number
-}
-interface MethodView extends Stored {
-  Name: string
-  Type: string
-  DisplayName?: string
-  Description?: string
-  MaxTokenTTL?: string
-  TokenLocality?: string
-  Config?: Record<string, unknown> | null
-}
-interface RuleView extends Stored {
-  ID: string
-  AuthMethod: string
-  Description: string
-  BindType: string
-  BindName: string
-  BindVars?: { Name: string }
-  Selector: string
-}
 
 interface Flags {
   id?: string
@@ -59,7 +35,7 @@ interface Flags {
 const withMeta = (command: Command) => withFormat(command).option('--meta', 'show the indexes as well')
 const noMerge = ['--no-merge', 'replace everything: settings without a flag are cleared'] as const
 
-function methodText(method: MethodView, meta?: boolean): string {
+function methodText(method: AuthMethodJson, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['Name', method.Name],
     ['Type', method.Type],
@@ -115,7 +91,7 @@ export function registerAuthMethods(acl: Command, context: CliContext): void {
     if (!flags.type) throw new UserError("Missing required '-type' flag")
     if (!flags.name) throw new UserError("Missing required '-name' flag")
     const body = { ...methodOf(flags), Name: flags.name, Type: flags.type, Config: await configOf(flags, context) }
-    const made = await doing('creating new auth method', client.json<MethodView>('PUT', '/v1/acl/auth-method', { body }))
+    const made = await doing('creating new auth method', client.json('PUT', '/v1/acl/auth-method', { body }))
     show(context, format, made, each => methodText(each, flags.meta))
   })
   withMethod(create).option('--type <type>', 'jwt or kubernetes')
@@ -123,15 +99,12 @@ export function registerAuthMethods(acl: Command, context: CliContext): void {
   const update = agentCommand<Flags>(method, 'update', 'Update an auth method', context, async ({ client, flags }) => {
     const format = checkFormat(flags.format)
     const current = await methodNamed(client, flags)
-    const path = apiPath`/v1/acl/auth-method/${current.Name}`
+    const path = apiPath('/v1/acl/auth-method/*', current.Name)
     const config = await configOf(flags, context)
     const kept = flags.merge ? current : { Name: current.Name, Type: current.Type }
     // --config replaces the whole configuration; the other flags change a single setting.
     const Config = flags.config === undefined && flags.merge ? { ...current.Config, ...config } : config
-    const written = await doing(
-      'updating auth method',
-      client.json<MethodView>('PUT', path, { body: { ...kept, ...methodOf(flags), Config } }),
-    )
+    const written = await doing('updating auth method', client.json('PUT', path, { body: { ...kept, ...methodOf(flags), Config } }))
     show(context, format, written, each => methodText(each, flags.meta))
   })
   withMethod(update).option(...noMerge)
@@ -144,8 +117,8 @@ export function registerAuthMethods(acl: Command, context: CliContext): void {
 
   const list = agentCommand<Flags>(method, 'list', 'List the auth methods', context, async ({ client, flags }) => {
     const format = checkFormat(flags.format)
-    const found = await doing('listing auth methods', client.json<MethodView[]>('GET', '/v1/acl/auth-methods'))
-    const rows = (each: MethodView): [string, string | undefined][] => [
+    const found = await doing('listing auth methods', client.json('GET', '/v1/acl/auth-methods'))
+    const rows = (each: Omit<AuthMethodJson, 'Config'>): [string, string | undefined][] => [
       ['Type', each.Type],
       ['Partition', each.Partition],
       ['DisplayName', each.DisplayName],
@@ -158,7 +131,7 @@ export function registerAuthMethods(acl: Command, context: CliContext): void {
 
   agentCommand<Flags>(method, 'delete', 'Delete an auth method and the tokens created by it', context, async ({ client, flags }) => {
     const name = nameOf(flags)
-    await doing(`deleting auth method ${JSON.stringify(name)}`, client.call('DELETE', apiPath`/v1/acl/auth-method/${name}`))
+    await doing(`deleting auth method ${JSON.stringify(name)}`, client.call('DELETE', apiPath('/v1/acl/auth-method/*', name)))
     say(context, `Auth method ${JSON.stringify(name)} deleted successfully`)
   }).option('--name <name>', 'name of the auth method')
 }
@@ -168,20 +141,20 @@ function nameOf({ name }: Flags): string {
   return name
 }
 
-async function methodNamed(client: Parameters<typeof wholeId>[0], flags: Flags): Promise<MethodView> {
+async function methodNamed(client: Parameters<typeof wholeId>[0], flags: Flags): Promise<AuthMethodJson> {
   const name = nameOf(flags)
-  const answer = await doing('reading auth method', client.call('GET', apiPath`/v1/acl/auth-method/${name}`, {}, [404]))
+  const answer = await doing('reading auth method', client.call('GET', apiPath('/v1/acl/auth-method/*', name), {}, [404]))
   if (answer.status === 404) throw new UserError(`Auth method not found with name ${JSON.stringify(name)}`)
-  return client.parse(answer.body) as MethodView
+  return client.parse(answer.body)
 }
 
 /** Returns only the settings whose flags were given, so that an update keeps the others. */
-function methodOf({ displayName, description, maxTokenTtl, tokenLocality }: Flags): Partial<MethodView> {
+function methodOf({ displayName, description, maxTokenTtl, tokenLocality }: Flags): Partial<AuthMethodJson> {
   const given = { DisplayName: displayName, Description: description, MaxTokenTTL: maxTokenTtl, TokenLocality: tokenLocality }
   return Object.fromEntries(Object.entries(given).filter(([, value]) => value !== undefined))
 }
 
-const ruleRows = (rule: RuleView, meta?: boolean): [string, string | undefined][] => [
+const ruleRows = (rule: BindingRuleJson, meta?: boolean): [string, string | undefined][] => [
   ['Partition', rule.Partition],
   ['AuthMethod', rule.AuthMethod],
   ['Description', rule.Description],
@@ -191,7 +164,7 @@ const ruleRows = (rule: RuleView, meta?: boolean): [string, string | undefined][
   ['Selector', rule.Selector],
   ...metaRows(rule, meta),
 ]
-const ruleText = (rule: RuleView, meta?: boolean) => [...fields([['ID', rule.ID], ...ruleRows(rule, meta)], 14), ''].join('\n')
+const ruleText = (rule: BindingRuleJson, meta?: boolean) => [...fields([['ID', rule.ID], ...ruleRows(rule, meta)], 14), ''].join('\n')
 
 function withRule(command: Command): Command {
   return withMeta(command)
@@ -210,7 +183,7 @@ export function registerBindingRules(acl: Command, context: CliContext): void {
       if (!value) throw new UserError(`Missing required '-${flag}' flag`)
     }
     const body = { ...ruleOf(flags), AuthMethod: flags.method }
-    const made = await doing('creating new binding rule', client.json<RuleView>('PUT', '/v1/acl/binding-rule', { body }))
+    const made = await doing('creating new binding rule', client.json('PUT', '/v1/acl/binding-rule', { body }))
     show(context, format, made, each => ruleText(each, flags.meta))
   })
   withRule(create).option('--method <name>', 'name of the auth method')
@@ -219,8 +192,8 @@ export function registerBindingRules(acl: Command, context: CliContext): void {
     const format = checkFormat(flags.format)
     const current = await ruleWithId(client, flags)
     const kept = flags.merge ? current : { ID: current.ID, AuthMethod: current.AuthMethod }
-    const path = apiPath`/v1/acl/binding-rule/${current.ID}`
-    const written = await doing('updating binding rule', client.json<RuleView>('PUT', path, { body: { ...kept, ...ruleOf(flags) } }))
+    const path = apiPath('/v1/acl/binding-rule/*', current.ID)
+    const written = await doing('updating binding rule', client.json('PUT', path, { body: { ...kept, ...ruleOf(flags) } }))
     show(context, format, written, each => ruleText(each, flags.meta))
   })
   withRule(update)
@@ -236,7 +209,7 @@ export function registerBindingRules(acl: Command, context: CliContext): void {
   const list = agentCommand<Flags>(rule, 'list', 'List the binding rules', context, async ({ client, flags }) => {
     const format = checkFormat(flags.format)
     const query = { authmethod: flags.method }
-    const found = await doing('listing binding rules', client.json<RuleView[]>('GET', '/v1/acl/binding-rules', { query }))
+    const found = await doing('listing binding rules', client.json('GET', '/v1/acl/binding-rules', { query }))
     show(context, format, found, all =>
       [...all.flatMap(each => [`${each.ID}:`, ...fields(ruleRows(each, flags.meta), 14, '   ')]), ''].join('\n'),
     )
@@ -246,20 +219,20 @@ export function registerBindingRules(acl: Command, context: CliContext): void {
   agentCommand<Flags>(rule, 'delete', 'Delete a binding rule', context, async ({ client, flags }) => {
     if (!flags.id) throw new UserError('Must specify the -id parameter')
     const id = await wholeId(client, 'binding-rule', flags.id)
-    await doing(`deleting binding rule ${JSON.stringify(id)}`, client.call('DELETE', apiPath`/v1/acl/binding-rule/${id}`))
+    await doing(`deleting binding rule ${JSON.stringify(id)}`, client.call('DELETE', apiPath('/v1/acl/binding-rule/*', id)))
     say(context, `Binding rule ${JSON.stringify(id)} deleted successfully`)
   }).option('--id <id>', 'id of the rule, or a unique prefix')
 }
 
-async function ruleWithId(client: Parameters<typeof wholeId>[0], flags: Flags): Promise<RuleView> {
+async function ruleWithId(client: Parameters<typeof wholeId>[0], flags: Flags): Promise<BindingRuleJson> {
   if (!flags.id) throw new UserError('Must specify the -id parameter')
   const id = await wholeId(client, 'binding-rule', flags.id)
-  const answer = await doing('reading binding rule', client.call('GET', apiPath`/v1/acl/binding-rule/${id}`, {}, [404]))
+  const answer = await doing('reading binding rule', client.call('GET', apiPath('/v1/acl/binding-rule/*', id), {}, [404]))
   if (answer.status === 404) throw new UserError(`Binding rule not found with ID ${JSON.stringify(id)}`)
-  return client.parse(answer.body) as RuleView
+  return client.parse(answer.body)
 }
 
-function ruleOf({ description, selector, bindType, bindName, bindVars }: Flags): Partial<RuleView> {
+function ruleOf({ description, selector, bindType, bindName, bindVars }: Flags): Partial<BindingRuleJson> {
   const given = { Description: description, Selector: selector, BindType: bindType, BindName: bindName, BindVars: variablesOf(bindVars) }
   return Object.fromEntries(Object.entries(given).filter(([, value]) => value !== undefined))
 }

@@ -2,18 +2,11 @@
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { refusedProxiesText, reportSince, reportText, type ReportView } from './report.ts'
+import type { AclModeJson } from '../../../wire/api/acl.ts'
+import { refusedProxiesText, reportSince, reportText } from './report.ts'
 import { fields, show } from './text.ts'
 import { agentCommand, checkFormat, durationMs, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-
-interface ModeView {
-  Mode: 'off' | 'report' | 'enforce'
-  DefaultPolicy: string
-  DefaultIntentionPolicy: string
-  Bootstrapped: boolean
-  HasManagementToken: boolean
-}
 
 const meanings = {
   off: 'every request may do everything',
@@ -33,10 +26,10 @@ export function registerAclMode(acl: Command, context: CliContext): void {
       if (wanted !== undefined && !Object.hasOwn(meanings, wanted))
         throw new UserError(`Unknown mode; it is one of: ${Object.keys(meanings).join(', ')}`)
       // Read the report before the change, because changing the mode clears it.
-      const before = wanted === 'enforce' ? await client.json<ReportView>('GET', '/v1/acl/report').catch(() => undefined) : undefined
+      const before = wanted === 'enforce' ? await client.json('GET', '/v1/acl/report').catch(() => undefined) : undefined
       const found = await (wanted === undefined
-        ? doing('reading the ACL mode', client.json<ModeView>('GET', '/v1/acl/mode'))
-        : doing('changing the ACL mode', client.json<ModeView>('PUT', '/v1/acl/mode', { body: { Mode: wanted } })))
+        ? doing('reading the ACL mode', client.json('GET', '/v1/acl/mode'))
+        : doing('changing the ACL mode', client.json('PUT', '/v1/acl/mode', { body: { Mode: wanted } })))
       show(context, format, found, modeText)
       if (before?.Mode === 'report') context.stderr.write(refusedProxiesText(before, Date.now()))
     },
@@ -51,7 +44,7 @@ export function registerAclMode(acl: Command, context: CliContext): void {
     async ({ client, flags }) => {
       const format = checkFormat(flags.format)
       const { since } = flags
-      const all = await doing('reading the ACL report', client.json<ReportView>('GET', '/v1/acl/report'))
+      const all = await doing('reading the ACL report', client.json('GET', '/v1/acl/report'))
       const nowMs = Date.now()
       const found = since === undefined ? all : reportSince(all, nowMs - since)
       show(context, format, found, view => reportText(view, nowMs, since))
@@ -61,10 +54,10 @@ export function registerAclMode(acl: Command, context: CliContext): void {
 }
 
 /** No token can be created while ACLs are off, so in that mode the advice begins with switching to `report`. */
-const bootstrapSteps = (mode: ModeView['Mode']) => `${mode === 'off' ? 'isthmus acl mode report, then ' : ''}isthmus acl bootstrap`
+const bootstrapSteps = (mode: AclModeJson['Mode']) => `${mode === 'off' ? 'isthmus acl mode report, then ' : ''}isthmus acl bootstrap`
 const lostText = 'none any more; isthmus acl bootstrap names the number to write to DATA_DIR/acl-bootstrap-reset, and then makes one'
 
-function modeText({ Mode, DefaultPolicy, DefaultIntentionPolicy, Bootstrapped, HasManagementToken }: ModeView): string {
+function modeText({ Mode, DefaultPolicy, DefaultIntentionPolicy, Bootstrapped, HasManagementToken }: AclModeJson): string {
   return fields(
     [
       ['Mode', `${Mode} (${meanings[Mode]})`],

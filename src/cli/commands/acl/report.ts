@@ -3,30 +3,12 @@
  */
 import { formatDuration } from '../../../lib/duration.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
-
-interface DenialView {
-  From: string
-  Request: string
-  Resource: string
-  Access: string
-  Name: string
-  IsPrefix: boolean
-  Count: number
-  Last: string
-  CertificateUntil?: string
-}
-
-export interface ReportView {
-  Mode: 'off' | 'report' | 'enforce'
-  DefaultPolicy: 'allow' | 'deny'
-  Tokens: { AccessorID: string; Description: string; Denials: DenialView[]; Rules: string }[]
-  CallsWithoutIntention: { Source: string; Destination: string; Last?: string }[]
-}
+import type { AclReport, DenialJson } from '../../../wire/api/acl.ts'
 
 const anonymous = '00000000-0000-0000-0000-000000000002'
 
 /** Returns the report without the denials that last occurred before the time `sinceMs`. */
-export function reportSince(report: ReportView, sinceMs: number): ReportView {
+export function reportSince(report: AclReport, sinceMs: number): AclReport {
   const isLater = ({ Last }: { Last?: string }) => Last === undefined || Date.parse(Last) >= sinceMs
   return {
     ...report,
@@ -40,7 +22,7 @@ export function reportSince(report: ReportView, sinceMs: number): ReportView {
 
 /** Pass `withinMs` if the report was filtered to that recent period, so that the text says so. */
 export function reportText(
-  { Mode, DefaultPolicy, Tokens, CallsWithoutIntention: calls }: ReportView,
+  { Mode, DefaultPolicy, Tokens, CallsWithoutIntention: calls }: AclReport,
   nowMs: number,
   withinMs?: number,
 ): string {
@@ -66,9 +48,9 @@ export function reportText(
 const runningMs = 90_000
 
 /** Returns a warning about the proxies that their agent refuses once ACLs are enforced, or '' if there are none. */
-export function refusedProxiesText(report: ReportView, nowMs: number): string {
+export function refusedProxiesText(report: AclReport, nowMs: number): string {
   const denials = reportSince(report, nowMs - runningMs).Tokens.flatMap(({ Denials }) => Denials)
-  const isRefusal = ({ Request, Resource, Access }: DenialView) =>
+  const isRefusal = ({ Request, Resource, Access }: DenialJson) =>
     Request.includes(snapshotPath) && (Resource === 'token' || Access === 'write')
   const proxies = [...new Set(denials.filter(isRefusal).map(({ From }) => From))]
   if (proxies.length === 0) return ''
@@ -83,7 +65,7 @@ To learn what a closed cluster denies, set acl.default_policy = "deny", restart 
 const sinceText =
   'What a client did before it had its token stays in this list; to see only the last minutes: isthmus acl report --since 10m'
 
-function tokenText({ AccessorID, Description, Denials, Rules }: ReportView['Tokens'][number], verb: string, nowMs: number): string {
+function tokenText({ AccessorID, Description, Denials, Rules }: AclReport['Tokens'][number], verb: string, nowMs: number): string {
   const rows = Denials.map(each => [
     `${each.Count}x`,
     each.Resource === 'token' ? 'the token is not known' : `${each.Resource}:${each.Access}${nameOf(each)}`,
@@ -110,7 +92,7 @@ function ageText(ms: number): string {
 }
 
 /** No rule is proposed for the anonymous token, because every client without a token would get it. */
-function adviceFor(accessorId: string, [first]: DenialView[]): string {
+function adviceFor(accessorId: string, [first]: DenialJson[]): string {
   if (accessorId === '') return 'Give this client a token that exists, with these rules'
   if (accessorId !== anonymous) return 'Rules that allow it'
   return /^dns\b/.test(first?.From ?? '')
@@ -118,12 +100,12 @@ function adviceFor(accessorId: string, [first]: DenialView[]): string {
     : 'Give this client a token of its own, with these rules'
 }
 
-function nameOf({ Name, IsPrefix }: DenialView): string {
+function nameOf({ Name, IsPrefix }: DenialJson): string {
   if (IsPrefix) return Name === '' ? ' on all names' : ` on ${JSON.stringify(Name)} and names that begin with it`
   return Name === '' ? '' : ` on ${JSON.stringify(Name)}`
 }
 
-function holderOf(accessorId: string, description: string, [first]: DenialView[]): string {
+function holderOf(accessorId: string, description: string, [first]: DenialJson[]): string {
   if (accessorId === '') return `Requests with an unknown token from ${first?.From}`
   if (accessorId === anonymous) return `Requests without a token from ${first?.From}`
   return `Requests with token ${accessorId}${description === '' ? '' : ` (${description})`}`

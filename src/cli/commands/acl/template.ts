@@ -2,8 +2,9 @@
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { variablesOf } from './grants.ts'
-import { fields, policyText, show, type PolicyView } from './text.ts'
+import { fields, policyText, show } from './text.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
+import type { TemplateJson } from '../../../wire/api/acl.ts'
 import { agentCommand, checkFormat, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 
@@ -13,9 +14,7 @@ interface Flags {
   format: string
 }
 
-type TemplateView = Record<'TemplateName' | 'Description' | 'Template', string>
-
-function templateText({ TemplateName, Description, Template }: TemplateView): string {
+function templateText({ TemplateName, Description, Template }: TemplateJson): string {
   return [...fields(Object.entries({ Name: TemplateName, Description }), 14), 'Rules:', Template].join('\n')
 }
 
@@ -24,23 +23,20 @@ export function registerAclTemplates(acl: Command, context: CliContext): void {
   const withName = (command: Command) => withFormat(command).requiredOption('--name <name>', 'name of the template, such as builtin/dns')
 
   const list = agentCommand<Flags>(group, 'list', 'List the templated policies', context, async ({ client, flags }) => {
-    const found = await doing('listing templated policies', client.json<object>('GET', '/v1/acl/templated-policies'))
+    const found = await doing('listing templated policies', client.json('GET', '/v1/acl/templated-policies'))
     show(context, checkFormat(flags.format), found, all => Object.keys(all).join('\n'))
   })
   withFormat(list)
 
   const read = agentCommand<Flags>(group, 'read', 'Read a templated policy', context, async ({ client, flags }) => {
-    const found = await doing(
-      'reading templated policy',
-      client.json<TemplateView>('GET', apiPath`/v1/acl/templated-policy/name/${flags.name}`),
-    )
+    const found = await doing('reading templated policy', client.json('GET', apiPath('/v1/acl/templated-policy/name/*', flags.name)))
     show(context, checkFormat(flags.format), found, templateText)
   })
   withName(read)
 
   const preview = agentCommand<Flags>(group, 'preview', 'Show the policy that a template yields', context, async ({ client, flags }) => {
-    const path = apiPath`/v1/acl/templated-policy/preview/${flags.name}`
-    const found = await doing('previewing templated policy', client.json<PolicyView>('POST', path, { body: variablesOf(flags.var) ?? {} }))
+    const path = apiPath('/v1/acl/templated-policy/preview/*', flags.name)
+    const found = await doing('previewing templated policy', client.json('POST', path, { body: variablesOf(flags.var) ?? {} }))
     show(context, checkFormat(flags.format), found, each => policyText(each))
   })
   withName(preview).option('--var <name:value>', 'its variable, such as name:web')

@@ -1,63 +1,23 @@
 /** Text output of `isthmus acl`. It has the format of `consul acl`, because scripts parse it. */
+import type { TokenJson, PolicyJson, RoleJson, ListedPolicy } from '../../../wire/api/acl.ts'
+import type { Indexes } from '../../../wire/api/json.ts'
 import { say, type Format } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 
-export interface Link {
-  ID?: string
-  Name?: string
-}
-export interface ServiceIdentity {
-  ServiceName: string
-  Datacenters?: string[]
-}
-export interface NodeIdentity {
-  NodeName: string
-  Datacenter: string
-}
-export interface TemplatedPolicy {
-  TemplateName: string
-  TemplateVariables?: { Name: string } | undefined
-  Datacenters?: string[]
-}
+type Item<Key extends keyof TokenJson> = NonNullable<TokenJson[Key]> extends (infer Element)[] ? Element : never
 
-export interface Holder {
-  /** Absent in the `default` partition. */
-  Partition?: string
-  Description: string
-  Policies?: Link[]
-  ServiceIdentities?: ServiceIdentity[]
-  NodeIdentities?: NodeIdentity[]
-  TemplatedPolicies?: TemplatedPolicy[]
-  Hash?: string
-  CreateIndex?: number
-  ModifyIndex?: number
-}
-export interface TokenView extends Holder {
-  AccessorID: string
-  SecretID: string
-  Roles?: Link[]
-  Local: boolean
-  AuthMethod?: string
-  CreateTime: string
-  ExpirationTime?: string
-}
-export interface RoleView extends Holder {
-  ID: string
-  Name: string
-}
-export interface PolicyView extends Pick<Holder, 'Partition' | 'Description' | 'Hash' | 'CreateIndex' | 'ModifyIndex'> {
-  ID: string
-  Name: string
-  Rules?: string
-  Datacenters?: string[] | null
-}
+/** A request may name a policy or role by either member. */
+export type Link = Partial<Item<'Policies'>>
+export type ServiceIdentity = Item<'ServiceIdentities'>
+export type NodeIdentity = Item<'NodeIdentities'>
+export type TemplatedPolicy = Item<'TemplatedPolicies'>
 
 /** Lines of the form `Name:        value` with aligned values. Rows with an undefined value are left out. */
 export function fields(rows: readonly (readonly [string, string | undefined])[], width: number, indent = ''): string[] {
   return rows.flatMap(([name, value]) => (value === undefined ? [] : [`${indent}${`${name}:`.padEnd(width)}${value}`]))
 }
 
-export function metaRows({ Hash, CreateIndex, ModifyIndex }: Omit<Holder, 'Description'>, meta = false): [string, string | undefined][] {
+export function metaRows({ Hash, CreateIndex, ModifyIndex }: Indexes & { Hash?: string }, meta = false): [string, string | undefined][] {
   if (!meta) return []
   return [
     ['Hash', Hash === undefined ? undefined : Buffer.from(Hash, 'base64').toString('hex')],
@@ -80,7 +40,7 @@ const templatedLines = ({ TemplateName, TemplateVariables, Datacenters = [] }: T
 ]
 
 /** Formats the policies, roles and identities of a token or role. */
-function grants(holder: Holder & { Roles?: Link[] }, indent = ''): string[] {
+function grants(holder: Omit<RoleJson, 'ID' | 'Name'> & Pick<TokenJson, 'Roles'>, indent = ''): string[] {
   return [
     ...listed('Policies', holder.Policies?.map(linkText), indent),
     ...listed('Roles', holder.Roles?.map(linkText), indent),
@@ -99,7 +59,7 @@ function timeText(time: string | undefined): string | undefined {
   return time === undefined ? undefined : `${time.replace('T', ' ').replace(/Z$/, '')} +0000 UTC`
 }
 
-export function tokenText(token: TokenView, meta?: boolean): string {
+export function tokenText(token: TokenJson, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['AccessorID', token.AccessorID],
     ['SecretID', token.SecretID],
@@ -114,7 +74,7 @@ export function tokenText(token: TokenView, meta?: boolean): string {
   return [...fields(rows, 18), ...grants(token), ''].join('\n')
 }
 
-export function policyText(policy: PolicyView, meta?: boolean): string {
+export function policyText(policy: PolicyJson, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['ID', policy.ID],
     ['Name', policy.Name],
@@ -126,7 +86,7 @@ export function policyText(policy: PolicyView, meta?: boolean): string {
   return [...fields(rows, 14), 'Rules:', policy.Rules ?? ''].join('\n')
 }
 
-export function policyListText(policies: readonly PolicyView[], meta?: boolean): string {
+export function policyListText(policies: readonly ListedPolicy[], meta?: boolean): string {
   return policies
     .flatMap(policy => [
       `${policy.Name}:`,
@@ -146,7 +106,7 @@ export function policyListText(policies: readonly PolicyView[], meta?: boolean):
     .join('\n')
 }
 
-export function roleText(role: RoleView, meta?: boolean): string {
+export function roleText(role: RoleJson, meta?: boolean): string {
   const rows: [string, string | undefined][] = [
     ['ID', role.ID],
     ['Name', role.Name],
@@ -157,7 +117,7 @@ export function roleText(role: RoleView, meta?: boolean): string {
   return [...fields(rows, 14), ...grants(role), ''].join('\n')
 }
 
-export function roleListText(roles: readonly RoleView[], meta?: boolean): string {
+export function roleListText(roles: readonly RoleJson[], meta?: boolean): string {
   return roles
     .flatMap(role => [
       `${role.Name}:`,

@@ -3,8 +3,9 @@ import { Option, type Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { grantsOf, wholeId, withGrants, type GrantFlags } from './grants.ts'
-import { show, tokenText, type PolicyView, type TokenView } from './text.ts'
+import { show, tokenText } from './text.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
+import type { PolicyJson, TokenJson, TokenExpansion } from '../../../wire/api/acl.ts'
 import { agentCommand, checkFormat, durationText, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 
@@ -55,9 +56,9 @@ export function registerAclTokens(acl: Command, context: CliContext): void {
     const format = checkFormat(flags.format)
     const path = flags.self
       ? '/v1/acl/token/self'
-      : apiPath`/v1/acl/token/${await accessorOf(client, flags, 'Must specify the -accessor-id parameter')}`
+      : apiPath('/v1/acl/token/*', await accessorOf(client, flags, 'Must specify the -accessor-id parameter'))
     const query = { expanded: flags.expanded ? 'true' : undefined }
-    const found = await doing('reading token', client.json<TokenView & { ExpandedPolicies?: PolicyView[] | null }>('GET', path, { query }))
+    const found: TokenJson & Partial<TokenExpansion> = await doing('reading token', client.json('GET', path, { query }))
     show(context, format, found, each =>
       [tokenText(each, flags.meta), ...(flags.expanded ? rulesText(each.ExpandedPolicies ?? []) : [])].join('\n'),
     )
@@ -68,7 +69,7 @@ export function registerAclTokens(acl: Command, context: CliContext): void {
 
   const list = agentCommand<Flags>(token, 'list', 'List the tokens', context, async ({ client, flags }) => {
     const format = checkFormat(flags.format)
-    const found = await doing('listing tokens', client.json<TokenView[]>('GET', '/v1/acl/tokens'))
+    const found = await doing('listing tokens', client.json('GET', '/v1/acl/tokens'))
     show(context, format, found, all => all.map(each => tokenText(each, flags.meta)).join('\n'))
   })
   withMeta(list)
@@ -77,7 +78,7 @@ export function registerAclTokens(acl: Command, context: CliContext): void {
     const format = checkFormat(flags.format)
     const id = await accessorOf(client, flags, 'Cannot clone a token without specifying the -accessor-id parameter')
     const body = { Description: flags.description ?? '' }
-    show(context, format, await doing('cloning token', client.json<TokenView>('PUT', apiPath`/v1/acl/token/${id}/clone`, { body })), each =>
+    show(context, format, await doing('cloning token', client.json('PUT', apiPath('/v1/acl/token/:id/clone', id), { body })), each =>
       tokenText(each),
     )
   })
@@ -91,7 +92,7 @@ export function registerAclTokens(acl: Command, context: CliContext): void {
     async ({ client, flags }) => {
       const id = flags.accessorId ?? flags.id
       if (!id) throw new UserError('Name the token with --accessor-id; "isthmus check" lists those that a wrong clock expired')
-      const { ExpirationTime } = await doing('reinstating token', client.json<TokenView>('PUT', apiPath`/v1/acl/token/${id}/reinstate`))
+      const { ExpirationTime } = await doing('reinstating token', client.json('PUT', apiPath('/v1/acl/token/:id/reinstate', id)))
       say(context, `Token ${JSON.stringify(id)} is valid until ${ExpirationTime}`)
     },
   )
@@ -99,7 +100,7 @@ export function registerAclTokens(acl: Command, context: CliContext): void {
 
   const remove = agentCommand<Flags>(token, 'delete', 'Delete a token', context, async ({ client, flags }) => {
     const id = await accessorOf(client, flags, 'Must specify the -accessor-id parameter')
-    await doing(`deleting token ${JSON.stringify(id)}`, client.call('DELETE', apiPath`/v1/acl/token/${id}`))
+    await doing(`deleting token ${JSON.stringify(id)}`, client.call('DELETE', apiPath('/v1/acl/token/*', id)))
     say(context, `Token ${JSON.stringify(id)} deleted successfully`)
   })
   withAccessor(remove)
@@ -111,8 +112,8 @@ async function accessorOf(client: Parameters<typeof wholeId>[0], { id, accessorI
 }
 
 /** Formats the rules of all policies. The synthetic policy of an identity is headed by its description, because its name is only a hash. */
-function rulesText(policies: readonly PolicyView[]): string[] {
-  return policies.flatMap(({ Name, Description, Rules = '' }) => [
+function rulesText(policies: readonly PolicyJson[]): string[] {
+  return policies.flatMap(({ Name, Description, Rules }) => [
     Name.startsWith('synthetic-policy-') ? `${Description}:` : `${Name}: ${Description}`,
     ...Rules.trim()
       .split('\n')
@@ -138,7 +139,7 @@ function registerCreate(token: Command, context: CliContext): void {
       SecretID: flags.secret,
       ExpirationTTL: flags.expiresTtl,
     }
-    const made = await client.json<TokenView>('PUT', '/v1/acl/token', { body }).catch((error: Error) => {
+    const made = await client.json('PUT', '/v1/acl/token', { body }).catch((error: Error) => {
       throw new UserError(`Failed to create new token: ${error.message}`)
     })
     show(context, format, made, each => tokenText(each, flags.meta))
@@ -155,7 +156,7 @@ function registerUpdate(token: Command, context: CliContext): void {
   const update = agentCommand<Flags>(token, 'update', 'Update a token', context, async ({ client, flags }) => {
     const format = checkFormat(flags.format)
     const id = await accessorOf(client, flags, 'Cannot update a token without specifying the -accessor-id parameter')
-    const current = await doing('when retrieving current token', client.json<TokenView>('GET', apiPath`/v1/acl/token/${id}`))
+    const current = await doing('when retrieving current token', client.json('GET', apiPath('/v1/acl/token/*', id)))
     const appended: GrantFlags = {
       policyId: flags.appendPolicyId ?? [],
       policyName: flags.appendPolicyName ?? [],
@@ -185,7 +186,7 @@ function registerUpdate(token: Command, context: CliContext): void {
       ]),
     )
     const body = { ...next, ...added, Description: flags.description ?? current.Description }
-    show(context, format, await doing('updating token', client.json<TokenView>('PUT', apiPath`/v1/acl/token/${id}`, { body })), each =>
+    show(context, format, await doing('updating token', client.json('PUT', apiPath('/v1/acl/token/*', id), { body })), each =>
       tokenText(each, flags.meta),
     )
   })

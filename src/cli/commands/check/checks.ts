@@ -10,7 +10,7 @@ import { noAppCheck, type WhyReport } from '../../../mesh/explain/why-report.ts'
 import { shortTime, skewLimitsMs, type TrafficSummary, type PeerCondition, type Problem } from '../../../mesh/records/traffic-summary.ts'
 import type { ImportRow } from '../../../wire/imports.ts'
 import { sharesPath, type ShareRow } from '../../../wire/shares.ts'
-import { agentProblemsPath, type AgentProblem } from '../../../wire/status.ts'
+import { agentProblemsPath } from '../../../wire/status.ts'
 import type { CliContext } from '../../context.ts'
 import { readImports } from '../import-list.ts'
 import { earlierServerNote } from '../status.ts'
@@ -106,7 +106,7 @@ function orElse(results: Result[], text: string): Result[] {
 
 /** Reports nothing for an agent of an earlier release, or if the token lacks `agent:read`. */
 async function agentWarnings(client: AgentClient): Promise<Result[]> {
-  const problems = await client.json<AgentProblem[]>('GET', agentProblemsPath).catch(() => [])
+  const problems = await client.json('GET', agentProblemsPath).catch(() => [])
   return problems.map(each => warning(each.Text, adviceOf(each)))
 }
 
@@ -129,7 +129,7 @@ async function checkNode(client: AgentClient): Promise<Result[]> {
  * provider.
  */
 async function checkRoot(client: AgentClient, nowMs: number): Promise<Result[]> {
-  const { Roots } = await client.json<{ Roots: { Active: boolean; NotAfter: string }[] }>('GET', '/v1/connect/ca/roots')
+  const { Roots } = await client.json('GET', '/v1/connect/ca/roots')
   return Roots.filter(root => root.Active && nowMs < Date.parse(root.NotAfter)).map(root =>
     ok(`the root certificate is valid until ${root.NotAfter}`),
   )
@@ -144,7 +144,7 @@ function checkClock(ms: number): Result {
 }
 
 async function checkBackup(client: AgentClient, nowMs: number): Promise<Result[]> {
-  const { SavedAt } = await client.json<{ SavedAt?: string }>('GET', '/v1/operator/backup')
+  const { SavedAt } = await client.json('GET', '/v1/operator/backup')
   const ageMs = Math.max(0, nowMs - Date.parse(SavedAt ?? ''))
   const text = SavedAt ? `the latest one was requested ${shortTime(ageMs)} ago` : 'none is on record, and none is due'
   return [ok(text)]
@@ -205,7 +205,7 @@ async function workingShares(client: AgentClient, { problems, peers, isCauses }:
   const serious = problems.filter(each => each.severity === 'critical' || kindOf(each).section === 'shares')
   const concerns = ({ Service, Peer, Targets = [] }: ShareRow, { kind, peer, service, cause }: Problem) =>
     [Peer, ''].includes(peer) && (cause !== undefined || kind.startsWith('gateway-') || ['', Service, ...Targets].includes(service))
-  const rows = isCauses ? await client.json<ShareRow[]>('GET', sharesPath) : []
+  const rows = isCauses ? await client.json('GET', sharesPath) : []
   const working = rows.filter(row => row.State === 'active' && row.Service !== '*' && !serious.some(each => concerns(row, each)))
   const results: Result[] = []
   for (const group of groupsOf(working, row => row.Service)) {

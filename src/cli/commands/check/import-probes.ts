@@ -27,7 +27,7 @@ export async function askWhy(client: AgentClient, query: Record<string, string>)
 }
 
 export async function probeImports(client: AgentClient, peer: string, rows: readonly ImportRow[]): Promise<ImportProbes> {
-  const names = Object.keys(await client.json<object>('GET', '/v1/catalog/services', { query: { peer } }))
+  const names = Object.keys(await client.json('GET', '/v1/catalog/services', { query: { peer } }))
   const services = names.flatMap(name => /^(.+)-sidecar-proxy$/.exec(name)?.[1] ?? [])
   const result: ImportProbes = { probes: [], unimported: [], unreachable: [] }
   let testsSize = true

@@ -31,12 +31,9 @@ export function registerConfig(program: Command, context: CliContext): void {
   registerDelete(config, context)
   agentCommand<{ kind?: string; name?: string }>(config, 'read', 'Show one config entry as JSON', context, async call => {
     const { kind, name } = kindAndName(call.flags)
-    const entry = await doing(
-      `reading config entry ${kind}/${name}`,
-      call.client.json<Record<string, unknown>>('GET', entryPath(kind, name)),
-    )
+    const entry = await doing(`reading config entry ${kind}/${name}`, call.client.json('GET', entryPath(kind, name)))
     // The hash is too large for a JSON number, and only meaningful inside the agent.
-    const { Hash: _hash, ...rest } = entry
+    const { Hash: _hash, ...rest }: Record<string, unknown> = entry
     say(context, JSON.stringify(rest, undefined, 4))
   })
     .option('--kind <kind>', 'for example service-defaults')
@@ -46,7 +43,7 @@ export function registerConfig(program: Command, context: CliContext): void {
     if (!kind) throw new UserError('Must specify the -kind parameter')
     const entries = await doing(
       `listing config entries for kind ${JSON.stringify(kind)}`,
-      call.client.json<Record<string, unknown>[]>('GET', apiPath`/v1/config/${kind}`, { query: { filter } }),
+      call.client.json('GET', apiPath('/v1/config/:kind', kind), { query: { filter } }),
     )
     for (const entry of entries) say(context, entryName(entry, kind))
   })
@@ -106,7 +103,7 @@ async function writeEntry(
   const label = `${kind}/${name}`
   const before = (await storedRules(client, kind, name)) ?? []
   const answer = await doing(`writing config entry ${label}`, client.call('PUT', '/v1/config', { query: { cas }, body: entry }))
-  if (client.parse(answer.body) !== true) throw new UserError(`Config entry not updated: ${label}`)
+  if (!client.parse(answer.body)) throw new UserError(`Config entry not updated: ${label}`)
   warnOf(answer, label, context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), { client, sameAgent }))
   say(context, `Config entry written: ${label}`)
   const after = await storedRules(client, kind, name)
@@ -170,8 +167,8 @@ function kindAndName(flags: { kind?: string; name?: string }): { kind: string; n
   return { kind: flags.kind, name: flags.name }
 }
 
-function entryPath(kind: string, name: string): string {
-  return apiPath`/v1/config/${kind}/${name}`
+function entryPath(kind: string, name: string) {
+  return apiPath('/v1/config/:kind/:name', kind, name)
 }
 
 /** `mesh` and `proxy-defaults` have a single entry whose name may be omitted. */

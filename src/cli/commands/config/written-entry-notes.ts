@@ -3,14 +3,9 @@ import { listed } from '../../../lib/text/listed.ts'
 import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
+import type { EntryJson } from '../../../wire/api/config.ts'
 import type { KnownNames } from '../../known-names.ts'
 import { groupCallerText } from '../intention/group-callers.ts'
-
-interface EntryView {
-  Name: string
-  Sources?: { Name: string; Peer?: string; Partition?: string; SamenessGroup?: string; Action?: string }[] | null
-  Services?: { Name: string; Consumers?: { Peer?: string; Partition?: string; SamenessGroup?: string }[] | null }[] | null
-}
 
 /** An intention, or the export of a service to one peer, partition or sameness group. */
 interface Rule {
@@ -27,8 +22,8 @@ const maxListed = 20
 /** Reads the rules of a stored service-intentions or exported-services entry. Returns undefined for other kinds, or if the read fails. */
 export async function storedRules(client: AgentClient, kind: string, name: string): Promise<Rule[] | undefined> {
   if (kind !== 'service-intentions' && kind !== 'exported-services') return undefined
-  const entry = await client.json<EntryView>('GET', apiPath`/v1/config/${kind}/${name}`).catch(() => undefined)
-  return entry && [...intentionsOf(entry), ...exportsOf(entry)]
+  const entry = await client.json('GET', apiPath(`/v1/config/${kind}/:name`, name)).catch(() => undefined)
+  return entry && (entry.Kind === 'service-intentions' ? intentionsOf(entry) : exportsOf(entry))
 }
 
 /** Returns the notes for one write. Only new rules are checked for unknown names, so that writing the same file again repeats no note. */
@@ -50,7 +45,7 @@ function without(rules: Rule[], others: Rule[]): Rule[] {
   return rules.filter(({ key }) => !keys.has(key))
 }
 
-function intentionsOf({ Name: destination, Sources }: EntryView): Rule[] {
+function intentionsOf({ Name: destination, Sources }: EntryJson<'service-intentions'>): Rule[] {
   return (Sources ?? []).map(({ Name, Peer, Partition, SamenessGroup, Action }) => {
     const source = SamenessGroup
       ? groupCallerText(SamenessGroup, Name)
@@ -61,7 +56,7 @@ function intentionsOf({ Name: destination, Sources }: EntryView): Rule[] {
   })
 }
 
-function exportsOf({ Services }: EntryView): Rule[] {
+function exportsOf({ Services }: EntryJson<'exported-services'>): Rule[] {
   return (Services ?? []).flatMap(({ Name, Consumers }) =>
     (Consumers ?? []).flatMap(({ Peer, Partition, SamenessGroup }) => {
       const text = `${Name} to ${Peer || (Partition ? `the partition ${Partition}` : `the sameness group ${SamenessGroup}`)}`

@@ -16,7 +16,7 @@ const dryRun = ['--dry-run', 'change nothing, and name the peers and hosts that 
 export function registerCa(connect: Command, context: CliContext): void {
   const ca = connect.command('ca').description("Manage the cluster's CA")
   agentCommand(ca, 'get-config', 'Show the CA configuration', context, async call => {
-    const found = await doing('querying CA configuration', call.client.json<unknown>('GET', configuration))
+    const found = await doing('querying CA configuration', call.client.json('GET', configuration))
     say(context, JSON.stringify(found, undefined, '\t'))
   })
   agentCommand(ca, 'set-config', 'Change the CA configuration', context, setConfig)
@@ -41,7 +41,7 @@ async function setConfig({
   if (configFile === undefined && !isForced) throw new UserError('The -config-file flag is required')
   const given =
     configFile === undefined
-      ? await doing('querying CA configuration', client.json<object>('GET', configuration))
+      ? await doing('querying CA configuration', client.json('GET', configuration))
       : parsed(await doing('reading config file', readText(configFile, context)))
   await doing(
     'setting CA configuration',
@@ -51,7 +51,7 @@ async function setConfig({
 }
 
 async function rotate(call: AgentCall<{ dryRun?: boolean }>): Promise<void> {
-  const change = await doing('rotating the CA', call.client.json<RootChange>('POST', rotatePath, { body: { DryRun: call.flags.dryRun } }))
+  const change = await doing('rotating the CA', call.client.json('POST', rotatePath, { body: { DryRun: call.flags.dryRun } }))
   if (!change.Absent && !change.Access) say(call.context, "The issuer is up to date with your company's CA.")
   print(call, change)
 }
@@ -59,7 +59,7 @@ async function rotate(call: AgentCall<{ dryRun?: boolean }>): Promise<void> {
 async function dropRoots(call: AgentCall<{ all?: boolean; former?: boolean; dryRun?: boolean }>): Promise<void> {
   const { all = false, former = false, dryRun: DryRun } = call.flags
   if (all === former) throw new UserError('give --all if the active root is compromised, or --former if only an earlier one is')
-  const change = await doing('dropping the roots', call.client.json<RootChange>('POST', dropRootsPath, { body: { Active: all, DryRun } }))
+  const change = await doing('dropping the roots', call.client.json('POST', dropRootsPath, { body: { Active: all, DryRun } }))
   print(call, change)
   if (change.Access?.IsEnforced === false)
     throw new UserError('The roots are dropped here, but not everyone has followed. Take the steps above.')

@@ -77,7 +77,7 @@ export function registerDnsConfig(connect: Command, context: CliContext): void {
  */
 async function importedDomains(client: AgentClient, context: CliContext): Promise<string[]> {
   try {
-    const entries = (await client.json<unknown[]>('GET', '/v1/config/imported-services')).flatMap(each => {
+    const entries = (await client.json('GET', '/v1/config/imported-services')).flatMap(each => {
       const decoded = decode(ImportedServices, each)
       return decoded.ok ? decoded.value : []
     })

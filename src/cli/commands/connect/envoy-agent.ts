@@ -11,16 +11,12 @@ import type { Child } from '../../process/child.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import type { CliContext } from '../../context.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
+import type { AgentSelf } from '../../../wire/api/agent.ts'
 
 export interface GrpcFlags {
   grpcAddr?: string
   grpcCaFile?: string
   grpcCaPath?: string
-}
-
-export interface AgentSelf {
-  Config: { Datacenter: string }
-  xDS?: { Ports: { Plaintext: number; TLS: number } }
 }
 
 export function withGrpcFlags(command: Command, hasTls: boolean): void {

@@ -62,10 +62,7 @@ export async function registerEnvoyGateway(
   const afterMs = parseDuration(flags.deregisterAfterCritical)
   if (afterMs === undefined) throw new UserError('--deregister-after-critical must be a duration, such as 6h')
   const lan = await addressOf(flags.address ?? '', '--address')
-  if (lan.host === '')
-    lan.host = (
-      await doing('asking for the address of the node', client.json<{ Member: { Addr: string } }>('GET', '/v1/agent/self'))
-    ).Member.Addr
+  if (lan.host === '') lan.host = (await doing('asking for the address of the node', client.json('GET', '/v1/agent/self'))).Member.Addr
   const wan = flags.wanAddress === undefined ? undefined : await addressOf(flags.wanAddress, '--wan-address')
   const binds = await Promise.all(bindAddress.map(bindOf))
   const definition = gatewayDefinition(kind, name, lan, wan && { ...wan, host: wan.host || lan.host })

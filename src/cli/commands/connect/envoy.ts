@@ -9,9 +9,12 @@ import { UserError } from '../../../lib/user-error.ts'
 import { parseHostPort } from '../../address.ts'
 import { Child } from '../../process/child.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
+import type { AgentService } from '../../../wire/api/agent.ts'
+import { fillPath } from '../../../wire/api/path.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { agentPlace, authorities, runToItsEnd, withGrpcFlags, type AgentSelf, type GrpcFlags } from './envoy-agent.ts'
+import { agentPlace, authorities, runToItsEnd, withGrpcFlags, type GrpcFlags } from './envoy-agent.ts'
 import { gatewayKindOf, registerEnvoyGateway, withGatewayFlags, type EnvoyGatewayFlags } from './envoy-gateway.ts'
 import { resolveHostNames } from './envoy-host-names.ts'
 import { ownPartition } from '../../own-partition.ts'
@@ -36,16 +39,7 @@ interface EnvoyFlags extends GrpcFlags, EnvoyGatewayFlags {
   prometheusKeyFile?: string
 }
 
-interface Registered {
-  ID: string
-  /** Absent in the `default` partition. */
-  Partition?: string
-  Kind?: string
-  Service: string
-  Address: string
-  Port: number
-  Proxy?: { DestinationServiceName?: string; Config?: Record<string, unknown> }
-}
+type Registered = Pick<AgentService, 'ID' | 'Partition' | 'Kind' | 'Service' | 'Address' | 'Proxy'> & { Port?: number }
 
 export function registerEnvoy(connect: Command, context: CliContext): void {
   const command = agentCommand<EnvoyFlags>(
@@ -101,9 +95,7 @@ async function chooseProxy(flags: EnvoyFlags, client: AgentClient, { env }: CliC
   }
   if (flags.register) return registerEnvoyGateway(kind, proxyId, flags, client)
   if (proxyId) return proxyId
-  const all = Object.values(
-    await doing('retrieving the services of the agent', client.json<Record<string, Registered>>('GET', '/v1/agent/services')),
-  )
+  const all = Object.values(await doing('retrieving the services of the agent', client.json('GET', '/v1/agent/services')))
   const found = all.filter(each => each.Kind === `${kind}-gateway` && (flags.service ?? each.Service) === each.Service).map(each => each.ID)
   if (found.length === 1) return found[0]!
   throw new UserError(
@@ -114,15 +106,12 @@ async function chooseProxy(flags: EnvoyFlags, client: AgentClient, { env }: CliC
 }
 
 async function registrationOf(proxyId: string, { nodeName }: EnvoyFlags, client: AgentClient): Promise<Registered> {
-  if (nodeName === undefined) return client.json<Registered>('GET', `/v1/agent/service/${encodeURIComponent(proxyId)}`)
-  const node = await client.json<{ Services: Registered[] | null } | null>(
-    'GET',
-    `/v1/catalog/node-services/${encodeURIComponent(nodeName)}`,
-  )
+  if (nodeName === undefined) return client.json('GET', fillPath('/v1/agent/service/*', encodeURIComponent(proxyId)))
+  const node = await client.json('GET', fillPath('/v1/catalog/node-services/*', encodeURIComponent(nodeName)))
   const found = node?.Services?.find(each => each.ID === proxyId)
   if (found === undefined) throw new UserError(`the node ${nodeName} has no such service; register it by /v1/catalog/register`)
-  const { status, body } = await client.call('GET', '/v1/config/proxy-defaults/global', {}, [404])
-  const central = status === 200 ? (client.parse(body) as { Config?: object }).Config : undefined
+  const { status, body } = await client.call('GET', apiPath('/v1/config/proxy-defaults/:name', 'global'), {}, [404])
+  const central = status === 200 ? client.parse(body).Config : undefined
   return { ...found, Proxy: { ...found.Proxy, Config: { ...central, ...found.Proxy?.Config } } }
 }
 
@@ -134,8 +123,8 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
   if (kind !== undefined && registered.Kind !== `${kind}-gateway`)
     throw new UserError(`${proxyId} is no ${kind} gateway, but a ${registered.Kind}; correct --gateway or --proxy-id`)
   // A service's token may lack permission for /v1/agent/self.
-  const self = await client.json<AgentSelf>('GET', '/v1/agent/self').catch(() => undefined)
-  const [datacenter = ''] = self ? [self.Config.Datacenter] : await client.json<string[]>('GET', '/v1/catalog/datacenters')
+  const self = await client.json('GET', '/v1/agent/self').catch(() => undefined)
+  const [datacenter = ''] = self ? [self.Config.Datacenter] : await client.json('GET', '/v1/catalog/datacenters')
   const { host, port } = flags.adminBind
   const ready = readyAddress(flags, registered)
   const { bootstrapOf } = await import('../../../mesh/envoy/bootstrap.ts')
@@ -163,7 +152,7 @@ async function bootstrapFor(proxyId: string, flags: EnvoyFlags, client: AgentCli
  */
 function readyAddress(
   { envoyReadyBindAddress: host, envoyReadyBindPort: port }: EnvoyFlags,
-  { Kind, Address, Port }: Registered,
+  { Kind, Address, Port = 0 }: Registered,
 ): string | undefined {
   if (!host !== !port) throw new UserError('give both --envoy-ready-bind-address and --envoy-ready-bind-port')
   if (host) return hostPort(host, portOf(port!, '--envoy-ready-bind-port'))

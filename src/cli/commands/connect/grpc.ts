@@ -9,11 +9,12 @@ import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { createLogger } from '../../../lib/log.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import { fillPath } from '../../../wire/api/path.ts'
 import { Child } from '../../process/child.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { GroupSignals } from '../../process/group-signals.ts'
-import { agentPlace, runToItsEnd, withGrpcFlags, type AgentSelf, type GrpcFlags } from './envoy-agent.ts'
+import { agentPlace, runToItsEnd, withGrpcFlags, type GrpcFlags } from './envoy-agent.ts'
 import { proxyIdOf } from '../sidecar.ts'
 
 interface Flags extends GrpcFlags {
@@ -33,10 +34,10 @@ export function registerGrpc(connect: Command, context: CliContext): void {
       if (args.length === 0 && flags.dir === undefined)
         throw new UserError('give a program after --, or --dir for the files of one that starts by itself')
       const proxyId = flags.proxyId || (await proxyIdOf(client, { for: flags.sidecarFor! }))
-      const path = `/v1/agent/service/${encodeURIComponent(proxyId)}`
-      const { Kind, Proxy } = await doing(`reading the proxy ${proxyId}`, client.json<Registered>('GET', path))
+      const path = fillPath('/v1/agent/service/*', encodeURIComponent(proxyId))
+      const { Kind, Proxy } = await doing(`reading the proxy ${proxyId}`, client.json('GET', path))
       if (Kind !== 'connect-proxy') throw new UserError(`${proxyId} is not a sidecar; give the service with --sidecar-for`)
-      const agent = agentPlace(flags, await client.json<AgentSelf>('GET', '/v1/agent/self').catch(() => undefined), client, context)
+      const agent = agentPlace(flags, await client.json('GET', '/v1/agent/self').catch(() => undefined), client, context)
       if (agent.caPem !== undefined)
         throw new UserError('gRPC clients reach the agent without TLS: set ports { grpc = 8502 }, and give --grpc-addr')
       const directory = flags.dir === undefined ? mkdtempSync(join(tmpdir(), 'isthmus-grpc-')) : resolve(flags.dir)
@@ -62,9 +63,4 @@ export function registerGrpc(connect: Command, context: CliContext): void {
     .option('--proxy-id <id>', 'id of that sidecar')
     .option('--dir <directory>', 'where the files are written, with the token and the key; default: a temporary one')
   withGrpcFlags(command, false)
-}
-
-interface Registered {
-  Kind?: string
-  Proxy?: { Upstreams?: { DestinationPeer?: string }[] }
 }

@@ -7,7 +7,7 @@ import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { buildName, dataFormat } from '../../../lib/version.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { type ProcessLog, logsPath } from '../../../wire/proxy-queries.ts'
+import { logsPath } from '../../../wire/proxy-queries.ts'
 import { partnerStateTexts, type PartnerStatus, type Status, type StatusProblem } from '../../../wire/status.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
@@ -70,7 +70,7 @@ async function clusterSections(client: AgentClient, all: Status, name: string | 
       : []
   const probes: string[] = []
   for (const each of Partners) probes.push(...(await probeLines(client, each)))
-  const logs = await client.json<ProcessLog[]>('GET', logsPath).catch(() => undefined)
+  const logs = await client.json('GET', logsPath).catch(() => undefined)
   const logLines = logs?.flatMap(each => each.lines.flatMap(line => disclosure.logLine(line) ?? []))
   const processes = new Set([`server ${Version ?? 'of an earlier release'}`, ...(logs ?? []).map(each => `${each.role} ${each.version}`)])
   return [

@@ -13,6 +13,8 @@ import { anonymousAccessorId } from '../../../mesh/acl/authorizer.ts'
 import { selectsInstancesMeta } from '../../../mesh/catalog/keyed-instances.ts'
 import { clientOnlyId } from '../../../mesh/catalog/client-only.ts'
 import { AgentClient } from '../../../api-client/client.ts'
+import type { Method, RequestPath, RequestOf, ResponseOf } from '../../../wire/api/api.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
 import type { CliContext } from '../../context.ts'
 import { startApi, startWeb } from './apps.ts'
 
@@ -24,7 +26,11 @@ export interface DevCluster {
   datacenter: string
   agent: Agent
   /** Calls this cluster's HTTP API. Throws if the status is not 2xx. */
-  api: (method: string, path: string, body?: unknown) => Promise<unknown>
+  api: <M extends Method, Path extends RequestPath<M>>(
+    method: M,
+    path: Path,
+    body?: RequestOf<M, Path>,
+  ) => Promise<ResponseOf<M, Path> | undefined>
 }
 
 export interface DevClusters {
@@ -148,7 +154,7 @@ async function startCluster(
 async function openDiscovery({ api }: DevCluster): Promise<void> {
   const Rules = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
   await api('PUT', '/v1/acl/policy', { Name: 'discovery', Rules })
-  await api('PUT', `/v1/acl/token/${anonymousAccessorId}`, { Policies: [{ Name: 'discovery' }] })
+  await api('PUT', apiPath('/v1/acl/token/*', anonymousAccessorId), { Policies: [{ Name: 'discovery' }] })
 }
 
 /** Returns the port `wanted`, or any free port if that one is in use. */
@@ -170,12 +176,12 @@ function probe(port: number): Promise<number | undefined> {
 /** The four steps of cluster peering, as in Consul's documentation. */
 export const peeringSteps = {
   async createToken({ west }: DevClusters): Promise<string> {
-    return ((await west.api('POST', '/v1/peering/token', { PeerName: eastOfWest })) as { PeeringToken: string }).PeeringToken
+    return (await west.api('POST', '/v1/peering/token', { PeerName: eastOfWest }))!.PeeringToken
   },
   async establish({ east, west }: DevClusters, token: string): Promise<void> {
     await east.api('POST', '/v1/peering/establish', { PeerName: westOfEast, PeeringToken: token })
     const active = async (cluster: DevCluster, name: string) =>
-      ((await cluster.api('GET', `/v1/peering/${name}`)) as { State: string }).State === 'ACTIVE'
+      (await cluster.api('GET', apiPath('/v1/peering/*', name)))?.State === 'ACTIVE'
     await until('the peering to be ACTIVE on both sides', async () => (await active(east, westOfEast)) && (await active(west, eastOfWest)))
   },
   async exportApi({ west, upstreamPort }: DevClusters): Promise<void> {

@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { UserError } from '../../../lib/user-error.ts'
+import type { ResponseOf } from '../../../wire/api/api.ts'
 import { Child } from '../../process/child.ts'
 import type { CliContext } from '../../context.ts'
 import { freePort } from './clusters.ts'
@@ -170,14 +171,14 @@ async function ready(log: string, isRunning: () => boolean, answers: () => Promi
 
 async function nodeIdAt(address: string): Promise<string> {
   const response = await fetch(`http://${address}/v1/agent/self`, { signal: AbortSignal.timeout(1000) })
-  return ((await response.json()) as { Config: { NodeID: string } }).Config.NodeID
+  return ((await response.json()) as ResponseOf<'GET', '/v1/agent/self'>).Config.NodeID
 }
 
 /** The name of the leader, as one server sees it. */
 async function leaderSeenBy(address: string): Promise<string | undefined> {
   try {
     const response = await fetch(`http://${address}/v1/operator/raft/configuration`, { signal: AbortSignal.timeout(1000) })
-    const { Servers: servers } = (await response.json()) as { Servers: { Node: string; Leader: boolean }[] }
+    const { Servers: servers } = (await response.json()) as ResponseOf<'GET', '/v1/operator/raft/configuration'>
     return servers.find(each => each.Leader)?.Node
   } catch {
     return undefined

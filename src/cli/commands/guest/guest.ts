@@ -5,8 +5,8 @@ import { doing } from '../../../api-client/errors.ts'
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { offboardPath, type Removal } from '../../../wire/access-report.ts'
-import type { ConvertResult, GuestCertificate, GuestResult, GuestView } from '../../../wire/guests.ts'
+import { offboardPath } from '../../../wire/access-report.ts'
+import type { GuestCertificate, GuestResult, GuestView } from '../../../wire/guests.ts'
 import { printAccess, printRemoval } from '../../access-report.ts'
 import { agentCommand, checkFormat, collectTexts, commaSeparated, say, table, withFormat, type AgentCall } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
@@ -95,7 +95,7 @@ async function update(call: AgentCall<Flags>): Promise<void> {
 
 async function write(call: AgentCall<Flags>, name: string, body: object, cas: number): Promise<GuestResult> {
   const { client, context, flags } = call
-  const request = client.json<GuestResult>('PUT', apiPath`/v1/isthmus/guests/${name}`, { query: { cas }, body })
+  const request = client.json('PUT', apiPath('/v1/isthmus/guests/:name', name), { query: { cas }, body })
   const result = await doing(`${cas === 0 ? 'creating' : 'updating'} the guest ${name}`, request)
   say(context, flags.format === 'json' ? JSON.stringify(result) : describe(result.Guest))
   for (const warning of result.Warnings) context.stderr.write(`Warning: ${warning}\n`)
@@ -141,7 +141,7 @@ async function convert(
   const format = checkFormat(flags.format)
   const name = args[0]!.toLowerCase()
   const body = { AcceptWildcards: flags.acceptWildcards, ServerExternalAddresses: flags.serverExternalAddresses, DryRun: flags.dryRun }
-  const request = client.json<ConvertResult>('POST', apiPath`/v1/isthmus/guests/${name}/convert`, { body })
+  const request = client.json('POST', apiPath('/v1/isthmus/guests/:name/convert', name), { body })
   const result = await doing(`converting the guest ${name}`, request)
   if (format === 'json') return say(context, JSON.stringify(result))
   // Standard output gets only the peering token, as with `peering generate-token`.
@@ -156,5 +156,5 @@ async function convert(
 async function remove(call: AgentCall<{ dryRun?: boolean; format: string }>): Promise<void> {
   checkFormat(call.flags.format)
   const body = { Peer: (await readGuest(call)).Name, DryRun: call.flags.dryRun }
-  printRemoval(call, await doing(`deleting the guest ${body.Peer}`, call.client.json<Removal>('POST', offboardPath, { body })), notEnforced)
+  printRemoval(call, await doing(`deleting the guest ${body.Peer}`, call.client.json('POST', offboardPath, { body })), notEnforced)
 }

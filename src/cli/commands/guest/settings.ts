@@ -7,7 +7,7 @@ import { adviceOf, advised, isthmus } from '../../../lib/text/advice.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { confirmSettingsPath, guestsPath, type GuestList, type GuestView, type SettingsConfirmation } from '../../../wire/guests.ts'
+import { confirmSettingsPath, guestsPath, type GuestList, type GuestView } from '../../../wire/guests.ts'
 import { printAccess } from '../../access-report.ts'
 import { say, type AgentCall } from '../../command.ts'
 import { editEntry } from '../../edit-entry.ts'
@@ -36,7 +36,7 @@ const notConfirmed =
   'The settings are stored, but a gateway has not confirmed them, so calls of guests may fail there. Take the steps above, and repeat this command.'
 
 export function readGuests(client: AgentClient, name?: string): Promise<GuestList> {
-  return doing('reading guests', client.json<GuestList>('GET', guestsPath, { query: name ? { name } : {} }))
+  return doing('reading guests', client.json('GET', guestsPath, { query: name ? { name } : {} }))
 }
 
 export async function readGuest({ client, args }: AgentCall): Promise<GuestView> {
@@ -86,7 +86,7 @@ async function write(client: AgentClient, { guests, files }: Settings): Promise<
  * settings are replaced by `former`, because they would lock all guests out when a gateway restarts.
  */
 async function demandConfirmation(call: AgentCall<SettingsFlags>, former: Settings): Promise<void> {
-  const { Access, Problems } = await doing('asking the gateways', call.client.json<SettingsConfirmation>('POST', confirmSettingsPath))
+  const { Access, Problems } = await doing('asking the gateways', call.client.json('POST', confirmSettingsPath))
   printAccess(call, [Access])
   if (Problems.length > 0) {
     await write(call.client, former)

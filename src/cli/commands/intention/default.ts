@@ -6,10 +6,10 @@ import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import type { AgentCall } from '../../command.ts'
 import { defaultPartition, partitionOf } from '../../../mesh/names/partition-name.ts'
-import type { IntentionView } from './intention-view.ts'
+import type { IntentionJson } from '../../../wire/api/connect.ts'
 
 interface Listed {
-  found: readonly IntentionView[]
+  found: readonly IntentionJson[]
   /** The caller or called service that the list was filtered by; undefined for a full list. */
   source?: string
   destination?: string
@@ -44,12 +44,10 @@ export async function printDefaultPolicy({ client, context, sameAgent }: AgentCa
 
 async function defaultPolicy(client: AgentClient): Promise<'allow' | 'deny' | undefined> {
   // /v1/acl/mode needs no token. Consul agents lack this endpoint, so fall back to /v1/agent/self.
-  const mode = await client.json<{ DefaultIntentionPolicy?: string }>('GET', '/v1/acl/mode').catch(() => undefined)
+  const mode = await client.json('GET', '/v1/acl/mode').catch(() => undefined)
   if (mode?.DefaultIntentionPolicy === 'allow' || mode?.DefaultIntentionPolicy === 'deny') return mode.DefaultIntentionPolicy
   try {
-    const { DebugConfig: config } = await client.json<{
-      DebugConfig?: { DefaultIntentionPolicy?: string; ACLResolverSettings?: { ACLDefaultPolicy?: string } }
-    }>('GET', '/v1/agent/self')
+    const { DebugConfig: config } = await client.json('GET', '/v1/agent/self')
     const policy = config?.DefaultIntentionPolicy || config?.ACLResolverSettings?.ACLDefaultPolicy
     return policy === 'allow' || policy === 'deny' ? policy : undefined
   } catch {

@@ -3,7 +3,7 @@ import type { AgentClient } from '../../../api-client/client.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import type { IntentionView } from './intention-view.ts'
+import type { IntentionJson } from '../../../wire/api/connect.ts'
 
 interface GroupCaller {
   group: string
@@ -20,8 +20,8 @@ export function parseGroupCaller(text: string): GroupCaller | undefined {
 }
 
 /** Searches the list of all intentions, because the API's lookup of a single one has no syntax for a group. */
-export async function readGroupIntention(client: AgentClient, { group, name }: GroupCaller, destination: string): Promise<IntentionView> {
-  const all = await doing('reading the intention', client.json<IntentionView[]>('GET', '/v1/connect/intentions'))
+export async function readGroupIntention(client: AgentClient, { group, name }: GroupCaller, destination: string): Promise<IntentionJson> {
+  const all = await doing('reading the intention', client.json('GET', '/v1/connect/intentions'))
   const found = all.find(
     each => isSameName(each.SourceSamenessGroup ?? '', group) && each.SourceName === name && isSameName(each.DestinationName, destination),
   )

@@ -3,20 +3,20 @@
  */
 import type { Command } from 'commander'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { type ShareRow, shareStateOf, sharesPath } from '../../../wire/shares.ts'
+import { shareStateOf, sharesPath } from '../../../wire/shares.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { readText } from '../../../lib/host/user-input.ts'
-import { entryWithSource, shareCommand, type IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
+import { entryWithSource, shareCommand } from '../../../mesh/explain/entry-with-source.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
 import { agentCommand, type AgentCall, collectPairs, entriesByName, say, table } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { warnOfDetached } from '../../detached-proxies.ts'
 import { field, parseDocument } from '../../../lib/text/document.ts'
+import type { IntentionJson } from '../../../wire/api/connect.ts'
 import { hiddenRecords } from '../../hidden-records.ts'
 import { printDefaultPolicy } from './default.ts'
-import type { IntentionView } from './intention-view.ts'
 import { warnAboutPeerCallers, warnAboutPeerNamesakes } from './same-names.ts'
 import { groupCallerText, parseGroupCaller, readGroupIntention } from './group-callers.ts'
 import { printIntentionNotes } from './notes.ts'
@@ -41,7 +41,7 @@ export function registerIntention(program: Command, context: CliContext): void {
       )
     }
     const query = { source, destination, 'source-type': 'consul' }
-    const answer = await doing('checking the connection', call.client.json<{ Allowed: boolean }>('GET', `${base}/check`, { query }))
+    const answer = await doing('checking the connection', call.client.json('GET', `${base}/check`, { query }))
     if (answer.Allowed) return say(context, 'Allowed')
     say(context, 'Denied')
     await printIntentionNotes(call, [destination])
@@ -119,7 +119,7 @@ async function replaceIntention(
   body: Record<string, unknown>,
   shown: string,
 ): Promise<void> {
-  const before = await client.json<{ Permissions?: unknown[] | null }>('GET', `${base}/exact`, { query }).catch(() => undefined)
+  const before = await client.json('GET', `${base}/exact`, { query }).catch(() => undefined)
   await client.call('PUT', `${base}/exact`, { query, body })
   const rules = before?.Permissions
   if (rules?.length && field(body, 'Action'))
@@ -170,7 +170,7 @@ async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: Kn
 
 function registerReaders(intention: Command, context: CliContext): void {
   agentCommand(intention, 'list', 'List all intentions', context, async call => {
-    const all = await doing('listing intentions', call.client.json<IntentionView[]>('GET', base))
+    const all = await doing('listing intentions', call.client.json('GET', base))
     if (all.length === 0) {
       const hidden = await hiddenRecords(call.client)
       say(context, hidden === undefined ? 'There are no intentions.' : 'No intentions are visible.')
@@ -193,7 +193,7 @@ function registerReaders(intention: Command, context: CliContext): void {
     if (answer.status === 404) {
       throw new UserError(`Intention not found with source ${JSON.stringify(source)} and destination ${JSON.stringify(destination)}`)
     }
-    say(context, describe(call.client.parse(answer.body) as IntentionView))
+    say(context, describe(call.client.parse(answer.body)))
   }).arguments('[source] [destination]')
   agentCommand<{ source?: boolean }>(intention, 'match', 'Show the intentions that apply to a service', context, async given => {
     const [asked, ...more] = given.args
@@ -206,10 +206,7 @@ function registerReaders(intention: Command, context: CliContext): void {
     if (sourceNames(name)[1] !== undefined)
       throw new UserError(`${name} is a service of a peer; use isthmus intention list to see its intentions`)
     const query = { by: call.flags.source ? 'source' : 'destination', name }
-    const found = await doing(
-      'matching the connection',
-      call.client.json<Record<string, IntentionView[]>>('GET', `${base}/match`, { query }),
-    )
+    const found = await doing('matching the connection', call.client.json('GET', `${base}/match`, { query }))
     for (const each of found[name] ?? []) say(context, `${sourceOf(each)} => ${each.DestinationName} (${actionOf(each)})`)
     await printIntentionNotes(
       call,
@@ -266,10 +263,10 @@ function withoutNamespace(name: string): string {
 /** Refuses to write an intention for a caller from a peer, and prints the config entry to write instead. */
 async function refusePeer({ client, sameAgent }: AgentCall, { source, destination, peer }: Names, action: 'allow' | 'deny'): Promise<void> {
   if (peer === undefined) return
-  const answer = await client.call('GET', apiPath`/v1/config/service-intentions/${destination}`, {}, [404])
-  const entry = answer.status === 404 ? undefined : (client.parse(answer.body) as IntentionsEntry)
+  const answer = await client.call('GET', apiPath('/v1/config/service-intentions/:name', destination), {}, [404])
+  const entry = answer.status === 404 ? undefined : client.parse(answer.body)
   // Consul has no shares.
-  const shares = action === 'allow' && entry ? await client.json<ShareRow[]>('GET', sharesPath).catch(() => []) : []
+  const shares = action === 'allow' && entry ? await client.json('GET', sharesPath).catch(() => []) : []
   const share = shares.find(each => isSameName(each.Service, destination) && each.Caller === source && each.Peer === peer)
   if (share && shareStateOf(share) === 'expired')
     throw new UserError(
@@ -289,7 +286,7 @@ function sourceNames(source: string): [service: string, peer?: string] {
   return at < 0 ? [source] : [source.slice(0, at) || 'NAME', source.slice(at + 1) || 'PEER']
 }
 
-function sourceOf(intention: IntentionView): string {
+function sourceOf(intention: IntentionJson): string {
   const { SourcePartition: partition, SourceSamenessGroup: group } = intention
   if (group) return groupCallerText(group, intention.SourceName)
   if (partition && partition !== intention.DestinationPartition) return `${partition}/default/${intention.SourceName}`
@@ -297,7 +294,7 @@ function sourceOf(intention: IntentionView): string {
 }
 
 /** The action, or the number of permissions of an intention that decides for each request. */
-function actionOf(intention: IntentionView): string {
+function actionOf(intention: IntentionJson): string {
   const count = intention.Permissions?.length ?? 0
   return intention.Action || `${count} permission${count === 1 ? '' : 's'}`
 }
@@ -310,7 +307,7 @@ function rfc850(text: string): string {
   return `${weekday}, ${day}-${month}-${year.slice(2)} ${time} UTC`
 }
 
-function describe(intention: IntentionView): string {
+function describe(intention: IntentionJson): string {
   const meta = entriesByName(intention.Meta ?? {})
   const rows = [
     ['Source:', sourceOf(intention)],

@@ -7,18 +7,12 @@ import { auditMeta, auditNote } from '../../../mesh/authorization/intention-sour
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { AgentCall } from '../../command.ts'
 
-interface EntryView {
-  Name: string
-  Meta?: Record<string, string> | null
-  Sources?: { Permissions?: unknown[] | null }[] | null
-}
-
 /**
  * Prints the notes for the service-intentions entries of `destinations` and of `*`, or for all entries if `destinations` is omitted. Prints
  * nothing if the entries cannot be read.
  */
 export async function printIntentionNotes({ client, context, sameAgent }: AgentCall, destinations?: readonly string[]): Promise<void> {
-  const entries = await client.json<EntryView[]>('GET', '/v1/config/service-intentions').catch(() => [])
+  const entries = await client.json('GET', '/v1/config/service-intentions').catch(() => [])
   for (const { Name, Meta, Sources } of entries) {
     if (destinations && Name !== '*' && !destinations.some(each => isSameName(each, Name))) continue
     if (Meta?.[auditMeta] === 'true') context.stderr.write(`Warning: ${auditNote(Name)}.\n`)

@@ -37,7 +37,7 @@ export function atDestination<Flags extends object>(call: AgentCall<Flags>): Age
 /** Prints a note if an intention for a caller in another partition has no effect yet, because the destination is not exported there. */
 export async function noteMissingExport({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
   const query = { source, destination }
-  const answer = await client.json<{ Allowed: boolean }>('GET', '/v1/connect/intentions/check', { query }).catch(() => undefined)
+  const answer = await client.json('GET', '/v1/connect/intentions/check', { query }).catch(() => undefined)
   if (answer?.Allowed !== false) return
   const { partition = '' } = splitPartition(source)
   const command = `isthmus services export --name ${shellWord(destination)} --consumer-partitions ${shellWord(partition)}${sameAgent}`

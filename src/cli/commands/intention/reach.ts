@@ -4,18 +4,15 @@
  */
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
+import type { RequestPath } from '../../../wire/api/api.ts'
 import type { AgentCall } from '../../command.ts'
 
-interface Exposing {
-  Expose?: { Paths?: { Path?: string; ListenerPort?: number }[] | null }
-}
-
 export async function warnOfExposedPaths({ client, context }: AgentCall, service: string): Promise<void> {
-  const read = <Answer>(path: string) => client.json<Answer>('GET', path).catch(() => undefined)
+  const read = <Path extends RequestPath<'GET'>>(path: Path) => client.json('GET', path).catch(() => undefined)
   const [instances = [], ...defaults] = await Promise.all([
-    read<{ ServiceKind?: string; ServiceProxy?: Exposing }[]>(apiPath`/v1/catalog/connect/${service}`),
-    read<Exposing>(apiPath`/v1/config/service-defaults/${service}`),
-    read<Exposing>('/v1/config/proxy-defaults/global'),
+    read(apiPath('/v1/catalog/connect/*', service)),
+    read(apiPath('/v1/config/service-defaults/:name', service)),
+    read(apiPath('/v1/config/proxy-defaults/:name', 'global')),
   ])
   // Use the same precedence as a sidecar: the first non-empty list of the registration, service-defaults and proxy-defaults applies.
   const paths = instances
@@ -29,7 +26,7 @@ export async function warnOfExposedPaths({ client, context }: AgentCall, service
 
 export async function noteMissingPeerings({ client, context }: AgentCall, found: readonly { SourcePeer?: string }[]): Promise<void> {
   const named = new Set(found.flatMap(({ SourcePeer }) => SourcePeer || []))
-  const peerings = named.size === 0 ? undefined : await client.json<{ Name: string }[]>('GET', '/v1/peerings').catch(() => undefined)
+  const peerings = named.size === 0 ? undefined : await client.json('GET', '/v1/peerings').catch(() => undefined)
   for (const peer of named) {
     if (peerings?.every(({ Name }) => !isSameName(Name, peer)))
       context.stderr.write(`Note: there is no peering ${peer}; the intentions for its callers apply once a peering gets that name.\n`)

@@ -1,13 +1,9 @@
 /** Warns on standard error that a new intention for a local caller does not apply to a peer's service with the same name. */
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import type { IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
+import type { EntryJson } from '../../../wire/api/config.ts'
 import type { AgentCall } from '../../command.ts'
-
-interface ExportsView {
-  Services?: { Name: string; Consumers?: { Peer?: string; SamenessGroup?: string }[] | null }[] | null
-}
 
 /**
  * Call this after writing an intention that allows a caller unknown in this cluster. Warns if the destination is exported to peers, because
@@ -15,7 +11,7 @@ interface ExportsView {
  */
 export async function warnAboutPeerCallers({ client, context, sameAgent }: AgentCall, source: string, destination: string): Promise<void> {
   // A partition has at most one exported-services entry, which is named after the partition.
-  const [entry] = await client.json<ExportsView[]>('GET', '/v1/config/exported-services').catch(() => [])
+  const [entry] = await client.json('GET', '/v1/config/exported-services').catch(() => [])
   const rows = (entry?.Services ?? []).filter(({ Name }) => Name === '*' || isSameName(Name, destination))
   const peers = new Set(
     rows.flatMap(({ Consumers }) => (Consumers ?? []).flatMap(({ Peer, SamenessGroup }) => Peer || (SamenessGroup ? 'PEER' : []))),
@@ -33,16 +29,15 @@ export async function warnAboutPeerNamesakes(
   source: string,
   destination: string,
 ): Promise<void> {
-  let entry: IntentionsEntry
+  let entry: EntryJson<'service-intentions'>
   try {
-    entry = await client.json<IntentionsEntry>('GET', apiPath`/v1/config/service-intentions/${destination}`)
+    entry = await client.json('GET', apiPath('/v1/config/service-intentions/:name', destination))
   } catch {
     // Ignore the error, because the intention was written successfully.
     return
   }
-  for (const { Name = '', Peer, SamenessGroup, Action, Permissions } of entry.Sources ?? []) {
-    const mayCall =
-      Action === 'allow' || (Array.isArray(Permissions) && Permissions.some(each => (each as { Action?: string }).Action === 'allow'))
+  for (const { Name, Peer, SamenessGroup, Action, Permissions } of entry.Sources ?? []) {
+    const mayCall = Action === 'allow' || Permissions?.some(each => each.Action === 'allow')
     if (!mayCall || !isSameName(Name, source)) continue
     if (typeof SamenessGroup === 'string')
       context.stderr.write(

@@ -6,7 +6,7 @@ import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { loadYaml } from '../../../lib/text/yaml-on-demand.ts'
-import { suggestionsPath, type Suggestions } from '../../../wire/observed.ts'
+import { suggestionsPath } from '../../../wire/observed.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 
@@ -14,7 +14,7 @@ export function registerIntentionSuggest(intention: Command, context: CliContext
   const what = 'Print the intentions that allow the recorded calls, and list plaintext callers'
   const command = agentCommand<{ namespace?: string; denied?: boolean }>(intention, 'suggest', what, context, async ({ client, flags }) => {
     const query = { ...(flags.namespace && { 'k8s-namespace': flags.namespace }), ...(flags.denied && { denied: 'true' }) }
-    const { Resources, Entries, Notes } = await doing('reading the calls', client.json<Suggestions>('GET', suggestionsPath, { query }))
+    const { Resources, Entries, Notes } = await doing('reading the calls', client.json('GET', suggestionsPath, { query }))
     // Kubernetes reads YAML 1.1, in which a service with the name "no" needs quotes.
     for (const each of Resources ?? []) context.stdout.write(`---\n${loadYaml().stringify(each, { version: '1.1', lineWidth: 0 })}`)
     if (Entries) say(context, JSON.stringify(Entries, undefined, 2))

@@ -6,7 +6,7 @@ import type { AgentClient } from '../../../api-client/client.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { agentCommand, readValue, say, table, wholeNumber } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { fromBase64, keyPath, longFlags, typedKey, type KvView } from './api.ts'
+import { fromBase64, keyPath, typedKey, type KvView, pairsOf } from './api.ts'
 import { registerKvTransfer } from './transfer.ts'
 
 interface GetFlags {
@@ -46,7 +46,7 @@ async function listKeys(client: AgentClient, prefix: string, flags: GetFlags, co
 async function getValues(client: AgentClient, key: string, flags: GetFlags, context: CliContext): Promise<void> {
   const query = { recurse: flags.recurse ? '' : undefined }
   const answer = await doing('querying Consul agent', client.call('GET', keyPath(key), { query }, [404]))
-  const found = answer.status === 404 ? [] : (client.parse(longFlags(answer.body)) as KvView[])
+  const found = pairsOf(client, answer)
   if (found.length === 0 && !flags.recurse) throw new UserError(`Error! No key exists at: ${key}`)
   const shown = (view: KvView) => {
     const bytes = Buffer.from(view.Value ?? '', 'base64')
@@ -96,7 +96,7 @@ function registerPut(kv: Command, context: CliContext): void {
     const body = base64 ? fromBase64(value.toString()) : value
     if (body === undefined) throw new UserError('Error! Cannot base 64 decode data: the value is not base64')
     const lock = acquire ? { acquire: session } : release ? { release: session } : { cas: cas ? (modifyIndex ?? 0) : undefined }
-    const written = await call.client.json<boolean>('PUT', keyPath(key), { query: { ...lock, flags }, body }).catch((error: unknown) => {
+    const written = await call.client.json('PUT', keyPath(key), { query: { ...lock, flags }, body }).catch((error: unknown) => {
       throw new UserError(`Error! Failed writing data: ${messageOf(error)}`, 1, { cause: error })
     })
     if (acquire || release) {
@@ -135,7 +135,7 @@ function registerDelete(kv: Command, context: CliContext): void {
     if (!cas && modifyIndex) throw new UserError('Cannot specify -modify-index without -cas!')
     if (cas && !modifyIndex) throw new UserError('Must specify -modify-index with -cas!')
     const query = { recurse: recurse ? '' : undefined, cas: cas ? modifyIndex : undefined }
-    const done = await doing(`deleting ${key}`, call.client.json<boolean>('DELETE', keyPath(key), { query }))
+    const done = await doing(`deleting ${key}`, call.client.json('DELETE', keyPath(key), { query }))
     if (!done) throw new UserError(`Error! Did not delete key ${key}: CAS failed`)
     say(context, recurse ? `Success! Deleted keys with prefix: ${key}` : `Success! Deleted key: ${key}`)
   })

@@ -4,7 +4,7 @@ import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { agentCommand, readTextValue, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { fromBase64, keyPath, longFlags, typedKey, type KvView } from './api.ts'
+import { fromBase64, keyPath, typedKey, pairsOf } from './api.ts'
 
 interface Entry {
   key: string
@@ -17,7 +17,7 @@ export function registerKvTransfer(kv: Command, context: CliContext): void {
     const prefix = typedKey(call.args[0] ?? '')
     const query = { recurse: '' }
     const answer = await doing('querying Consul agent', call.client.call('GET', keyPath(prefix), { query }, [404]))
-    const found = answer.status === 404 ? [] : (call.client.parse(longFlags(answer.body)) as KvView[])
+    const found = pairsOf(call.client, answer)
     const entries = found.map(({ Key: key, Flags: flags, Value: value }): Entry => ({ key, flags, value: value ?? '' }))
     // Remove the quotes around long numbers. Keys and values cannot match, because their quotes are escaped.
     say(context, JSON.stringify(entries, undefined, '\t').replace(/^(\t\t"flags": )"(\d+)"/gm, '$1$2'))
@@ -30,7 +30,7 @@ export function registerKvTransfer(kv: Command, context: CliContext): void {
     const prefix = typedKey(call.flags.prefix ?? '').replace(/(?<=[^/])$/, '/')
     for (const { key, flags, body } of entriesOf(await readTextValue(given, 'the data', context))) {
       const name = `${prefix}${key}`
-      const written = await doing(`writing to ${name}`, call.client.json<boolean>('PUT', keyPath(name), { query: { flags }, body }))
+      const written = await doing(`writing to ${name}`, call.client.json('PUT', keyPath(name), { query: { flags }, body }))
       if (!written) throw new UserError(`Error! Did not write to ${name}`)
       say(context, `Imported: ${name}`)
     }

@@ -3,7 +3,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { UserError } from '../../../lib/user-error.ts'
 import { indexOf, nextIndex } from '../../blocking-query.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
-import { keyPath, longFlags, type KvView } from '../kv/api.ts'
+import { keyPath, type KvView, pairsOf } from '../kv/api.ts'
 
 export interface HeldLock {
   readonly path: string
@@ -37,7 +37,7 @@ export async function read(
   signal?: AbortSignal,
 ): Promise<Found> {
   const answer = await client.call('GET', keyPath(key), { query: { wait, ...query }, signal }, [404])
-  const views = answer.status === 404 ? [] : (client.parse(longFlags(answer.body)) as KvView[])
+  const views = pairsOf(client, answer)
   return { views, index: nextIndex(indexOf(answer), query['index']) }
 }
 

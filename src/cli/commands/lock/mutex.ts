@@ -54,12 +54,12 @@ export class Mutex implements HeldLock {
     const { view } = await this.#look({ consistent: '' })
     if (!view) return true
     if (view.Session) return false
-    return this.#client.json<boolean>('DELETE', keyPath(this.path), { query: { cas: view.ModifyIndex } })
+    return this.#client.json('DELETE', keyPath(this.path), { query: { cas: view.ModifyIndex } })
   }
 
   #put(how: 'acquire' | 'release', signal?: AbortSignal): Promise<boolean> {
     const query = { [how]: this.#session, flags: lockFlags }
-    return this.#client.json<boolean>('PUT', keyPath(this.path), { query, body: Buffer.alloc(0), signal })
+    return this.#client.json('PUT', keyPath(this.path), { query, body: Buffer.alloc(0), signal })
   }
 
   async #look(

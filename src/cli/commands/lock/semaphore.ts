@@ -38,7 +38,7 @@ export class Semaphore implements HeldLock {
   async acquire(signal: AbortSignal): Promise<boolean> {
     const attempt = async () => {
       const query = { acquire: this.#session, flags: semaphoreFlags }
-      if (!(await this.#client.json<boolean>('PUT', this.#contender(), { query, body: Buffer.alloc(0), signal }))) {
+      if (!(await this.#client.json('PUT', this.#contender(), { query, body: Buffer.alloc(0), signal }))) {
         throw new UserError('failed to make contender entry')
       }
       let index: string | undefined
@@ -75,16 +75,16 @@ export class Semaphore implements HeldLock {
     const { holders, modifyIndex } = await this.#look({ consistent: '' })
     if (modifyIndex === 0) return true
     if (holders.length > 0) return false
-    return this.#client.json<boolean>('DELETE', keyPath(this.path), { query: { cas: modifyIndex } })
+    return this.#client.json('DELETE', keyPath(this.path), { query: { cas: modifyIndex } })
   }
 
-  #contender(): string {
+  #contender() {
     return keyPath(`${this.#prefix}/${this.#session}`)
   }
 
   #write({ modifyIndex }: State, holders: string[]): Promise<boolean> {
     const body = { Limit: this.#limit, Holders: Object.fromEntries(holders.map(each => [each, true])) }
-    return this.#client.json<boolean>('PUT', keyPath(this.path), { query: { cas: modifyIndex, flags: semaphoreFlags }, body })
+    return this.#client.json('PUT', keyPath(this.path), { query: { cas: modifyIndex, flags: semaphoreFlags }, body })
   }
 
   async #look(query: Record<string, string | undefined>, signal?: AbortSignal): Promise<State> {

@@ -24,7 +24,7 @@ export class LockSession {
   /** `behavior` says whether the keys that the session locks are released or deleted when it ends. */
   static async open(client: AgentClient, name: string, behavior: 'release' | 'delete'): Promise<LockSession> {
     const body = { Name: name, TTL: `${ttlMs / 1000}s`, Behavior: behavior }
-    const { ID: id } = await client.json<{ ID: string }>('PUT', '/v1/session/create', { body })
+    const { ID: id } = await client.json('PUT', '/v1/session/create', { body })
     return new LockSession(client, id)
   }
 
@@ -38,7 +38,7 @@ export class LockSession {
         const askedAt = performance.now()
         // The request must not take longer than the session lives.
         const inTime = abortAfter(signal, renewedAt + ttlMs - askedAt)
-        const { status } = await this.#client.call('PUT', apiPath`/v1/session/renew/${this.id}`, { signal: inTime }, [404])
+        const { status } = await this.#client.call('PUT', apiPath('/v1/session/renew/*', this.id), { signal: inTime }, [404])
         if (status === 404) return
         renewedAt = askedAt
         pause = renewMs
@@ -51,6 +51,6 @@ export class LockSession {
 
   async close(): Promise<void> {
     this.#closing.abort()
-    await this.#client.call('PUT', apiPath`/v1/session/destroy/${this.id}`)
+    await this.#client.call('PUT', apiPath('/v1/session/destroy/*', this.id))
   }
 }

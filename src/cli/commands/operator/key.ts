@@ -63,7 +63,7 @@ async function rotate(call: AgentCall<KeyFlags>, context: CliContext): Promise<v
  */
 async function sealNow(client: AgentClient, id: string): Promise<string> {
   try {
-    const { ID: present, Records: records } = await client.json<{ ID: string; Records: number }>('PUT', '/v1/snapshot/key')
+    const { ID: present, Records: records } = await client.json('PUT', '/v1/snapshot/key')
     if (present !== id) return `but another server has made ${present} the cluster key at the same time, and that key applies`
     return `${records} records are sealed with it`
   } catch (error) {

@@ -2,6 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import type { AutopilotJson, AutopilotState, AutopilotServer } from '../../../wire/api/operator.ts'
 import { agentCommand, durationText, entriesByName, say, table, wholeNumber } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { registerKey } from './key.ts'
@@ -15,23 +16,10 @@ export function registerOperator(program: Command, context: CliContext): void {
   registerKey(operator, context)
 }
 
-interface ServerView {
-  ID: string
-  Node: string
-  Address: string
-  Leader: boolean
-  ProtocolVersion: string
-  Voter: boolean
-  LastIndex: number
-}
-
 function registerRaft(operator: Command, context: CliContext): void {
   const raft = operator.command('raft').description('Manage the servers')
   agentCommand(raft, 'list-peers', 'List the servers', context, async call => {
-    const { Servers: servers } = await doing(
-      'getting peers',
-      call.client.json<{ Servers: ServerView[] }>('GET', '/v1/operator/raft/configuration'),
-    )
+    const { Servers: servers } = await doing('getting peers', call.client.json('GET', '/v1/operator/raft/configuration'))
     // Compare with the highest index: the servers are queried concurrently, so a follower may report a higher one than the leader.
     const last = Math.max(...servers.map(each => each.LastIndex))
     const rows = servers.map(each => {
@@ -66,24 +54,13 @@ function registerRaft(operator: Command, context: CliContext): void {
   }).option('--id <id>', 'id of the new leader')
 }
 
-interface Settings {
-  CleanupDeadServers: boolean
-  LastContactThreshold: string
-  MaxTrailingLogs: number
-  MinQuorum: number
-  ServerStabilizationTime: string
-  RedundancyZoneTag: string
-  DisableUpgradeMigration: boolean
-  UpgradeVersionTag: string
-}
-
 const configuration = '/v1/operator/autopilot/configuration'
 
 function registerAutopilot(operator: Command, context: CliContext): void {
   const autopilot = operator.command('autopilot').description("Manage Consul's autopilot settings, which have no effect with one server")
   agentCommand(autopilot, 'get-config', 'Show the settings', context, async call => {
-    const found = await doing('querying Autopilot configuration', call.client.json<Settings>('GET', configuration))
-    const shown: Settings = {
+    const found = await doing('querying Autopilot configuration', call.client.json('GET', configuration))
+    const shown = {
       CleanupDeadServers: found.CleanupDeadServers,
       LastContactThreshold: found.LastContactThreshold,
       MaxTrailingLogs: found.MaxTrailingLogs,
@@ -96,7 +73,7 @@ function registerAutopilot(operator: Command, context: CliContext): void {
     for (const [name, value] of Object.entries(shown))
       say(context, `${name} = ${name.endsWith('Tag') ? JSON.stringify(value) : String(value)}`)
   })
-  const changes: [flag: string, key: keyof Settings, what: string, read?: (text: string) => unknown][] = [
+  const changes: [flag: string, key: keyof AutopilotJson, what: string, read?: (text: string) => unknown][] = [
     ['last-contact-threshold <duration>', 'LastContactThreshold', 'maximum time without contact to a server', durationText],
     ['max-trailing-logs <number>', 'MaxTrailingLogs', 'maximum number of log entries that a server may lag behind', wholeNumber],
     ['min-quorum <number>', 'MinQuorum', 'minimum number of servers', wholeNumber],
@@ -109,18 +86,12 @@ function registerAutopilot(operator: Command, context: CliContext): void {
       CreateIndex: _created,
       ModifyIndex: index,
       ...before
-    } = await doing(
-      'querying Autopilot configuration',
-      call.client.json<Settings & { CreateIndex: number; ModifyIndex: number }>('GET', configuration),
-    )
+    } = await doing('querying Autopilot configuration', call.client.json('GET', configuration))
     const given = [...changes.map(([, key]) => key), 'CleanupDeadServers', 'DisableUpgradeMigration'].map(
       key => [key, call.flags[key.charAt(0).toLowerCase() + key.slice(1)]] as const,
     )
     const body = { ...before, ...Object.fromEntries(given.filter(([, value]) => value !== undefined)) }
-    const written = await doing(
-      'setting Autopilot configuration',
-      call.client.json<boolean>('PUT', configuration, { query: { cas: index }, body }),
-    )
+    const written = await doing('setting Autopilot configuration', call.client.json('PUT', configuration, { query: { cas: index }, body }))
     if (!written) throw new UserError('Configuration could not be atomically updated, please try again')
     say(context, 'Configuration updated!')
   })
@@ -134,40 +105,16 @@ function registerAutopilot(operator: Command, context: CliContext): void {
   registerState(autopilot, context)
 }
 
-interface StateView {
-  Healthy: boolean
-  FailureTolerance: number
-  OptimisticFailureTolerance: number
-  Leader: string
-  Voters: string[]
-  Servers: Record<string, MemberView>
-  StoreMembers?: { Name: string; Address: string; Healthy: boolean; Problem?: string }[]
-}
-
-interface MemberView {
-  Name: string
-  Address: string
-  Version: string
-  Status: string
-  NodeType: string
-  NodeStatus: string
-  Healthy: boolean
-  LastContact: string
-  LastTerm: number
-  LastIndex: number
-  Meta: Record<string, string>
-}
-
 function registerState(autopilot: Command, context: CliContext): void {
   agentCommand<{ format: string }>(autopilot, 'state', 'Show the health of the servers', context, async call => {
     const { format } = call.flags
     if (format !== 'pretty' && format !== 'json') throw new UserError(`Unknown format: ${format}`)
-    const state = await doing('querying Autopilot state', call.client.json<StateView>('GET', '/v1/operator/autopilot/state'))
+    const state = await doing('querying Autopilot state', call.client.json('GET', '/v1/operator/autopilot/state'))
     say(context, format === 'json' ? JSON.stringify(state, undefined, 4) : describe(state))
   }).option('--format <format>', 'pretty or json', 'pretty')
 }
 
-function describe(state: StateView): string {
+function describe(state: AutopilotState): string {
   const servers = entriesByName(state.Servers)
   return [
     `Healthy:                      ${state.Healthy}`,
@@ -186,7 +133,7 @@ function describe(state: StateView): string {
   ].join('\n')
 }
 
-function describeServer(server: MemberView): string[] {
+function describeServer(server: AutopilotServer): string[] {
   const rows: [string, unknown][] = [
     ['Name', server.Name],
     ['Address', server.Address],

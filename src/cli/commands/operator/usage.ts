@@ -2,16 +2,9 @@
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import type { Usage } from '../../../wire/api/operator.ts'
 import { agentCommand, entriesByName, say, table } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-
-interface Usage {
-  Services: number
-  ServiceInstances: number
-  ConnectServiceInstances: Record<string, number>
-  BillableServiceInstances: number
-  Nodes: number
-}
 
 interface Flags {
   connect?: boolean
@@ -25,10 +18,7 @@ export function registerUsage(operator: Command, context: CliContext): void {
     const { connect, billable, allDatacenters } = call.flags
     if (connect && billable) throw new UserError('Cannot specify both -billable and -connect flags')
     const query = { global: allDatacenters ? '' : undefined }
-    const { Usage: found } = await doing(
-      'fetching usage information',
-      call.client.json<{ Usage: Record<string, Usage> }>('GET', '/v1/operator/usage', { query }),
-    )
+    const { Usage: found } = await doing('fetching usage information', call.client.json('GET', '/v1/operator/usage', { query }))
     const all = entriesByName(found)
     const parts: string[] = []
     if (!connect) parts.push(billed(all, allDatacenters === true), counted(all))

@@ -16,6 +16,9 @@ import { otherPartition, partitionOf } from '../../../mesh/names/partition-name.
 import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
 import type { UpstreamName } from '../../../mesh/snapshot/snapshot.ts'
 import { resolvePath, type ResolvedName } from '../../../wire/resolved-name.ts'
+import type { Wire } from '../../../lib/wire-form.ts'
+import type { Upstream } from '../../../mesh/catalog/service.ts'
+import type { AgentService } from '../../../wire/api/agent.ts'
 import type { AgentCall } from '../../command.ts'
 import { hostOfClient } from '../up/host.ts'
 import { awaitNames } from '../up/names/import-names.ts'
@@ -29,24 +32,9 @@ export interface LocalPort extends HostPort {
   bound: string[]
 }
 
-interface RegisteredUpstream {
-  DestinationType?: string
-  DestinationName: string
-  DestinationPeer?: string
-  DestinationPartition?: string
-  LocalBindAddress?: string
-  LocalBindPort?: number
-  Config?: Record<string, unknown> | null
-}
-
-interface RegisteredService {
-  Partition?: string
-  Proxy?: { DestinationServiceName?: string; Upstreams?: RegisteredUpstream[] | null }
-}
-
 /** Lists the ports of `import --listen` first, because they are meant for every program of the host, and then other sidecars' upstreams. */
 export async function readLocalPorts(client: AgentClient): Promise<LocalPort[]> {
-  const listing = client.json<Record<string, RegisteredService>>('GET', '/v1/agent/services')
+  const listing = client.json('GET', '/v1/agent/services')
   const ports = Object.values(await doing('reading the ports of this host', listing)).flatMap(service =>
     (service.Proxy?.Upstreams ?? [])
       .filter(each => each.LocalBindPort && each.DestinationType !== 'prepared_query')
@@ -55,7 +43,7 @@ export async function readLocalPorts(client: AgentClient): Promise<LocalPort[]> 
   return [...ports.filter(each => each.caller === hostService), ...ports.filter(each => each.caller !== hostService)]
 }
 
-function localPort(upstream: RegisteredUpstream, { Proxy, Partition }: RegisteredService): LocalPort {
+function localPort(upstream: Wire<typeof Upstream>, { Proxy, Partition }: AgentService): LocalPort {
   const address = upstream.LocalBindAddress || ipv4Loopback
   const partition = otherPartition(upstream.DestinationPartition, partitionOf(Partition))
   return {
@@ -81,7 +69,7 @@ export function portsAt({ host, port }: HostPort, ports: readonly LocalPort[]): 
 /** Asks a server for the service behind a mesh name, an imported host name or a virtual address. Undefined if the host is none of these. */
 export async function describeHost(client: AgentClient, host: string): Promise<ResolvedName | undefined> {
   try {
-    return await client.json<ResolvedName>('GET', resolvePath, { query: { host } })
+    return await client.json('GET', resolvePath, { query: { host } })
   } catch (error) {
     if (!(error instanceof AnswerError) || error.status !== 404) throw error
     if (error.body !== undefined) return undefined

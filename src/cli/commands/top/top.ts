@@ -97,7 +97,7 @@ async function showLive(call: AgentCall<Flags>, output: WriteStream, everyMs: nu
 }
 
 async function ask(client: AgentClient, query: Query, signal?: AbortSignal): Promise<{ json: unknown; summary: TrafficSummary }> {
-  const json = await doing('reading the traffic', client.json<unknown>('GET', '/v1/isthmus/traffic', { query, signal }))
+  const json = await doing('reading the traffic', client.json('GET', '/v1/isthmus/traffic', { query, signal }))
   const { data, error } = TrafficSummary.safeParse(withOwnKeys(json))
   if (error)
     throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${error.issues[0]!.path.join('.')}`)

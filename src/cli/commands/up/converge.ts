@@ -56,7 +56,7 @@ export async function converge(host: Host, runner: Runner, stopped?: AbortSignal
     if (actions[role] === 'restart') await runner.restart(role)
     if (actions[role] === 'hot-restart') await hotRestart(host, runner, role)
   }
-  const path = '/v1/agent/health/service/id/mesh-gateway'
+  const path = apiPath('/v1/agent/health/service/id/*', 'mesh-gateway')
   if (hasServer && !(await poll(async () => (await host.client().call('GET', path, {}, [404, 429, 503])).status === 200)))
     throw new UserError('The mesh gateway runs, but its health check fails. Its log has the cause.')
   host.settings.applied = wanted
@@ -74,9 +74,8 @@ async function advertiseGateway(host: Host, isRunning: boolean): Promise<void> {
   await editEntry<{ Peering: { PeerThroughMeshGateways: boolean } }>(client, 'mesh', 'mesh', ({ Peering }) =>
     Peering?.PeerThroughMeshGateways ? undefined : { Peering: { ...Peering, PeerThroughMeshGateways: true } },
   )
-  type Gateway = { Address: string; Port: number; TaggedAddresses: { wan: { Address: string; Port: number } }; Proxy: { Config: object } }
-  const gateway = (await client.json<Record<string, Gateway>>('GET', '/v1/agent/services'))['mesh-gateway']
-  const former = gateway?.TaggedAddresses.wan
+  const gateway = (await client.json('GET', '/v1/agent/services'))['mesh-gateway']
+  const former = gateway?.TaggedAddresses?.['wan']
   if (!isRunning || !former || former.Address === noAddress || (former.Address === wan.host && former.Port === wan.port)) return
   const body = {
     Kind: 'mesh-gateway',
@@ -84,7 +83,7 @@ async function advertiseGateway(host: Host, isRunning: boolean): Promise<void> {
     Address: gateway.Address,
     Port: gateway.Port,
     TaggedAddresses: { wan: { Address: wan.host, Port: wan.port } },
-    Proxy: { Config: { [wanBindPortKey]: former.Port, ...gateway.Proxy.Config } },
+    Proxy: { Config: { [wanBindPortKey]: former.Port, ...gateway.Proxy?.Config } },
   }
   await doing('announcing the public address', client.call('PUT', '/v1/agent/service/register', { body }))
   await delay(announceMs)
@@ -94,14 +93,14 @@ async function advertiseGateway(host: Host, isRunning: boolean): Promise<void> {
 async function provideToken(host: Host, role: keyof typeof accessors): Promise<boolean> {
   const client = host.client()
   const AccessorID = host.accessors[role]
-  const services = await client.json<Record<string, { Service: string; Kind?: string; Tags: string[] }>>('GET', '/v1/agent/services')
+  const services = await client.json('GET', '/v1/agent/services')
   const managed = Object.values(services).flatMap(each => (!each.Kind && each.Tags.includes(managedTag) ? each.Service : []))
   const ServiceIdentities = (role === 'gateway' ? ['mesh-gateway'] : [...new Set([hostService, ...managed])]).map(ServiceName => ({
     ServiceName,
   }))
   const joinedHost = host.settings.joined && host.settings.name
   const body = { AccessorID, Description: hostTokenDescription(role, joinedHost), ServiceIdentities }
-  const found = await client.call('GET', apiPath`/v1/acl/token/${AccessorID}`, {}, [403, 404])
+  const found = await client.call('GET', apiPath('/v1/acl/token/*', AccessorID), {}, [403, 404])
   const token =
     found.status === 200
       ? found
@@ -109,13 +108,13 @@ async function provideToken(host: Host, role: keyof typeof accessors): Promise<b
           `creating the token of the ${role}`,
           client.call('PUT', '/v1/acl/token', { body, query: { 'joined-host': joinedHost } }),
         )
-  const stored = client.parse(token.body) as { SecretID: string; ServiceIdentities?: typeof ServiceIdentities }
+  const stored = client.parse(token.body)
   // A restored token lacks the apps that were added after the backup.
   const present = stored.ServiceIdentities ?? []
   const missing = ServiceIdentities.filter(({ ServiceName }) => !present.some(each => each.ServiceName === ServiceName))
   if (missing.length > 0) {
     const update = { body: { ...stored, ServiceIdentities: [...present, ...missing] } }
-    await doing(`updating the token of the ${role}`, client.call('PUT', apiPath`/v1/acl/token/${AccessorID}`, update))
+    await doing(`updating the token of the ${role}`, client.call('PUT', apiPath('/v1/acl/token/*', AccessorID), update))
   }
   host.write(`${role}.token`, `${stored.SecretID}\n`, 0o600)
   return found.status === 200
@@ -130,7 +129,7 @@ async function dropForeignCache(host: Host, role: Role): Promise<boolean> {
   const { cachedProxies } = await import('../../../proxy/control/cache.ts')
   const cached = cachedProxies(host.path(role))
   if (cached.length === 0) return false
-  const { TrustDomain } = await host.client().json<{ TrustDomain: string }>('GET', '/v1/agent/connect/ca/roots')
+  const { TrustDomain } = await host.client().json('GET', '/v1/agent/connect/ca/roots')
   if (cached.every(each => each.trustDomain === TrustDomain)) return false
   host.settings.applied &&= { ...host.settings.applied, [role]: '' }
   host.save()

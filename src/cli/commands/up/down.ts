@@ -88,17 +88,17 @@ async function offboardAll(host: Host, runner: Runner, context: CliContext): Pro
   const stopped = (['agent', 'gateway'] as const).filter(role => !runner.isRunning(role))
   for (const role of stopped) await runner.restart(role)
   const client = host.client()
-  const list = () => client.json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
+  const list = () => client.json('GET', '/v1/peerings')
   const isReached = ({ State }: { State: string }) => State === 'ACTIVE' || State === 'TERMINATED'
   if (stopped.length > 0) await poll(async () => (await list()).every(isReached), reconnectMs)
   for (const peering of await list()) {
     const { Name } = peering
     await client.call('POST', offboardPath, { body: { Peer: Name } })
-    await poll(() => isMissing(client, apiPath`/v1/peering/${Name}`))
+    await poll(() => isMissing(client, apiPath('/v1/peering/*', Name)))
     const advice = 'It is not connected, so ask its operator to run, with its own name for this host: isthmus peering offboard --name NAME'
     say(context, `Offboarded ${Name}.${isReached(peering) ? '' : ` ${advice}`}`)
   }
-  const { Config } = await client.json<{ Config: { NodeName: string } }>('GET', '/v1/agent/self')
-  for (const { Node, Address } of await client.json<{ Node: string; Address: string }[]>('GET', '/v1/catalog/nodes'))
+  const { Config } = await client.json('GET', '/v1/agent/self')
+  for (const { Node, Address } of await client.json('GET', '/v1/catalog/nodes'))
     if (Node !== Config.NodeName) say(context, visible(`${Node} at ${Address} had joined. Stop isthmus there, and delete its data.`))
 }

@@ -32,7 +32,7 @@ export async function hostProblems(client: AgentClient, context: CliContext): Pr
 
 /** The servers do not know the state of a client agent's disk. Reports nothing if the token lacks `agent:read`. */
 async function ownStoreProblems(client: AgentClient): Promise<StatusProblem[]> {
-  const self = await client.json<{ Stats?: { store?: { problem: string } } }>('GET', '/v1/agent/self').catch(() => undefined)
+  const self = await client.json('GET', '/v1/agent/self').catch(() => undefined)
   const problem = self?.Stats?.store?.problem
   if (problem === undefined) return []
   return [localProblem('store-failing', `Writes fail at this host: ${problem}.`, 'Calls continue, but changes fail.', 'critical')]

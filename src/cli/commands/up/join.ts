@@ -89,7 +89,7 @@ async function enrolHost(host: Host, token: JoinToken): Promise<void> {
   const mistake = host.exists ? undefined : await partlyPublic(host.settings, host.client(httpAddr))
   if (mistake) throw new UserError(`Cannot join ${token.datacenter}: ${mistake}`)
   const body = { Node: token.host }
-  const created = await host.client(httpAddr).json<{ JoinToken: string }>('POST', '/v1/operator/join-token', { body })
+  const created = await host.client(httpAddr).json('POST', '/v1/operator/join-token', { body })
   host.write('agent/join-token', created.JoinToken, 0o600)
   // A host that joins again keeps its apps and ports, but no key and no cached rule.
   for (const name of ['agent/client', 'gateway', 'sidecars']) rmSync(host.path(name), { recursive: true, force: true })
@@ -132,8 +132,8 @@ export async function leaveCluster(host: Host): Promise<string | undefined> {
 
 /** A host that has been off for days has only its tokens. After the restore of an older backup, a host has only its node. */
 export async function joinedHosts(client: AgentClient): Promise<string[]> {
-  const tokens = await client.json<{ Description: string; JoinedHost?: string }[]>('GET', '/v1/acl/tokens', { query: { extended: 'true' } })
-  const nodes = await client.json<{ Node: string; Meta: Record<string, string> | null }[]>('GET', '/v1/catalog/nodes')
+  const tokens = await client.json('GET', '/v1/acl/tokens', { query: { extended: 'true' } })
+  const nodes = await client.json('GET', '/v1/catalog/nodes')
   const joined = nodes.filter(({ Meta }) => ![undefined, firstAccessors.sidecars as string].includes(Meta?.[sidecarsTokenMeta]))
   return [
     ...new Set([

@@ -4,7 +4,7 @@ import { rmSync } from 'node:fs'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { hookUrl } from '../../../lib/net/hook-url.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { type AgentProblem, notifyTestPath } from '../../../wire/status.ts'
+import { notifyTestPath } from '../../../wire/status.ts'
 import { readTextValue } from '../../command.ts'
 import { completeSummary } from '../top/top.ts'
 import { hookFile } from './host.ts'
@@ -59,7 +59,7 @@ export async function notifyStep({ host, flags, context, warn, fail }: Up<Notify
     needsServer: flags.notifyTest === true,
     async verify() {
       if (given.size === 0 && !flags.notifyTest) return {}
-      const failures = await host.client().json<AgentProblem[]>('POST', notifyTestPath)
+      const failures = await host.client().json('POST', notifyTestPath)
       if (host.settings.joined && host.settings.notify) failures.push(...(await serverFailures(host.client())))
       for (const { Text, Advice } of failures) (flags.notifyTest ? fail : warn)(new UserError(`${Text} ${Advice}`))
       if (failures.length > 0) return {}

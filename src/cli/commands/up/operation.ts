@@ -122,7 +122,7 @@ async function verifyBackups(host: Host, runner: Runner, former: string | undefi
 async function backupFailure(host: Host, directory: string): Promise<string | undefined> {
   let failure: string | undefined
   const isDone = await poll(async () => {
-    const { SavedAt = '', Failure } = await host.client().json<{ SavedAt?: string; Failure?: string }>('GET', '/v1/operator/backup')
+    const { SavedAt = '', Failure } = await host.client().json('GET', '/v1/operator/backup')
     failure = Failure
     const isRecent = (name: string) => name.endsWith('.snap') && Date.now() - statSync(join(directory, name)).mtimeMs < 7_200_000
     return failure !== undefined || (SavedAt !== '' && existsSync(directory) && readdirSync(directory).some(isRecent))

@@ -2,6 +2,8 @@
 import type { AgentClient } from '../../../api-client/client.ts'
 import { type HostPort, hostPort, noAddress } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
+import type { ServiceNodeJson } from '../../../wire/api/catalog.ts'
 import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
 import { listedOnce } from '../check/result.ts'
@@ -23,9 +25,8 @@ export function reachText({ public: wan, listen }: Settings): string {
 
 /** Returns a message if only some hosts of the cluster are public. Partners dial all gateways, and cannot fail over to the others. */
 export async function partlyPublic({ name, public: wan }: Settings, client: AgentClient): Promise<string | undefined> {
-  type Gateway = { Node: string; ServiceTaggedAddresses?: { wan?: { Address: string } } }
-  const gateways = await client.json<Gateway[]>('GET', '/v1/catalog/service/mesh-gateway')
-  const isPublic = (each: Gateway) => each.ServiceTaggedAddresses?.wan?.Address !== noAddress
+  const gateways = await client.json('GET', apiPath('/v1/catalog/service/*', 'mesh-gateway'))
+  const isPublic = (each: ServiceNodeJson) => each.ServiceTaggedAddresses?.wan?.Address !== noAddress
   const other = gateways.find(each => each.Node !== name && isPublic(each) !== Boolean(wan))
   if (!other) return undefined
   const [open, closed] = wan ? [name, other.Node] : [other.Node, name]
@@ -48,7 +49,7 @@ async function watchMove(host: Host, former: Settings, context: CliContext): Pro
   if (!before || (before === now && addressText(former.listen) === addressText(host.settings.listen))) return async () => {}
   /** Returns the names of the partners that dial this host, and whose peering is in this state. */
   const partners = async (state: string) => {
-    const peerings = await host.client().json<{ Name: string; State: string; PeerID?: string; IsGuest?: boolean }[]>('GET', '/v1/peerings')
+    const peerings = await host.client().json('GET', '/v1/peerings')
     return peerings.flatMap(each => (each.State === state && !each.PeerID && !each.IsGuest ? each.Name : []))
   }
   let missing = now ? await partners('ACTIVE').catch(() => []) : []

@@ -46,11 +46,8 @@ export function registerReplaceKeys(program: Command, context: CliContext): void
       // The tokens go first, because a copied one could fetch a backup with the new keys.
       if (host && !flags.dryRun) await doing('replacing the tokens', replaceOwnSecrets(host, supervisor ?? new Systemd(host, context)))
       const client = host?.client() ?? call.client
-      const others = await client.json<{ AccessorID: string }[]>('GET', '/v1/acl/tokens').catch(() => [])
-      const result = await doing(
-        'replacing the keys',
-        client.json<KeyReplacement>('POST', replaceKeysPath, { body: { DryRun: flags.dryRun } }),
-      )
+      const others = await client.json('GET', '/v1/acl/tokens').catch(() => [])
+      const result = await doing('replacing the keys', client.json('POST', replaceKeysPath, { body: { DryRun: flags.dryRun } }))
       say(context, resultLines(result).join('\n'))
       if (!result.Access) return
       // A host of `up` has the anonymous token, the management token and those of its proxies.
@@ -98,16 +95,16 @@ function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
 /** Replaces the management token, the tokens of the proxies and the cluster key, and restarts the host's processes with them. */
 async function replaceOwnSecrets(host: Host, runner: Runner): Promise<void> {
   const before = host.client()
-  const listPeers = () => host.client().json<{ Name: string; State: string }[]>('GET', '/v1/peerings')
+  const listPeers = () => host.client().json('GET', '/v1/peerings')
   const connected = new Set((await listPeers()).flatMap(each => (each.State === 'ACTIVE' ? each.Name : [])))
-  const { Description, Policies } = await before.json<Record<string, unknown>>('GET', '/v1/acl/token/self')
+  const { Description, Policies } = await before.json('GET', '/v1/acl/token/self')
   // After a move, the cluster also has the management token of the former machine.
-  const tokens = await before.json<{ AccessorID: string; Description: string }[]>('GET', '/v1/acl/tokens')
+  const tokens = await before.json('GET', '/v1/acl/tokens')
   const former = tokens.flatMap(each => (each.Description === Description ? each.AccessorID : []))
-  const { SecretID } = await before.json<{ SecretID: string }>('PUT', '/v1/acl/token', { body: { Description, Policies } })
+  const { SecretID } = await before.json('PUT', '/v1/acl/token', { body: { Description, Policies } })
   host.write('agent/management-token', `${SecretID}\n`, 0o600)
   for (const id of [...former, ...Object.values(accessors)])
-    await host.client().call('DELETE', apiPath`/v1/acl/token/${id}`, {}, [403, 404])
+    await host.client().call('DELETE', apiPath('/v1/acl/token/*', id), {}, [403, 404])
   const { addNewKey, keyFileOf } = await import('../../../agent/store/cluster-key.ts')
   addNewKey(keyFileOf(host.path('agent')))
   host.settings.applied &&= { ...host.settings.applied, agent: '', gateway: '', sidecars: '' }

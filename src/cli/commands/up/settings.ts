@@ -12,6 +12,7 @@ import type { CliContext } from '../../context.ts'
 import { roles, type Host, type Settings } from './host.ts'
 import { fromEnvironment } from '../../../api-client/settings.ts'
 import { listeningAddresses } from '../../../lib/dial/listeners.ts'
+import { apiPath } from '../../../api-client/api-path.ts'
 import { type OperationFlags, applyOperationFlags } from './operation.ts'
 import { joinedHosts } from './join.ts'
 import type { Phases, Up } from './step.ts'
@@ -103,7 +104,7 @@ export function nextPort(port: number): number {
 async function isCentralMetricsPort(host: Host, port: number): Promise<boolean> {
   const entry = await host
     .client()
-    .json<{ Config?: Record<string, unknown> }>('GET', '/v1/config/proxy-defaults/global')
+    .json('GET', apiPath('/v1/config/proxy-defaults/:name', 'global'))
     .catch(() => undefined)
   return String(entry?.Config?.['envoy_prometheus_bind_addr']).endsWith(`:${port}`)
 }

@@ -153,6 +153,6 @@ async function removeNewHost({ host, runner, warn }: Up<Flags>, cause: unknown):
 }
 
 async function nextStep(host: Host): Promise<string> {
-  if ((await host.client().json<unknown[]>('GET', '/v1/peerings')).length > 0) return 'isthmus status'
+  if ((await host.client().json('GET', '/v1/peerings')).length > 0) return 'isthmus status'
   return host.settings.public ? 'isthmus invite PARTNER > partner.invite' : 'isthmus accept FILE, with the invitation of a partner'
 }

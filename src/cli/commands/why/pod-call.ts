@@ -10,6 +10,7 @@ import { hostPort } from '../../../lib/net/address.ts'
 import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
 import { isHttp2, isHttpLike } from '../../../mesh/config/protocol.ts'
 import { trustOnly } from '../../../lib/tls/tls-trust.ts'
+import { fillPath } from '../../../wire/api/path.ts'
 
 /**
  * Opens an mTLS connection as the service `source`, for which the token needs `service:write`. Returns undefined if no endpoint is healthy,
@@ -25,8 +26,8 @@ export async function connectAs(
   if (!target) return undefined
   const { address, port } = target.endpoints.find(each => each.healthy)!
   const at = hostPort(address, port)
-  const path = `/v1/agent/connect/ca/leaf/${encodeURIComponent(source)}`
-  const { CertPEM: cert, PrivateKeyPEM: key } = await client.json<Record<'CertPEM' | 'PrivateKeyPEM', string>>('GET', path)
+  const path = fillPath('/v1/agent/connect/ca/leaf/*', encodeURIComponent(source))
+  const { CertPEM: cert, PrivateKeyPEM: key } = await client.json('GET', path)
   const dialed = await dialTcp({ address, port, leavesCluster: target.leavesCluster }, timeoutMs)
   if (!dialed.ok) throw new Error(`${at} cannot be reached`)
   const socket = connect({

@@ -13,5 +13,5 @@ export async function probeAsProxy(client: AgentClient, query: Call['query'], fa
   if (!isAgentHere(client) || !facts.targets.some(each => each.leavesCluster)) return probeEndpoints(facts, testsSize)
   const asked = { query: { ...query, 'large-packets': testsSize ? 'true' : undefined } }
   // An earlier release lacks the route.
-  return (await client.json<EndpointProbe[] | null>('GET', probePath, asked).catch(() => null)) ?? probeEndpoints(facts, testsSize)
+  return (await client.json('GET', probePath, asked).catch(() => null)) ?? probeEndpoints(facts, testsSize)
 }

@@ -13,13 +13,11 @@ import {
   encodeInvitation,
   invitationsPath,
   InviteRequest,
-  partnersPath,
   PartnerUpdate,
   decodeInvitation,
   type InviteResult,
 } from '../../../../wire/invitation.ts'
 import { wanAddress } from '../../../../mesh/catalog/service.ts'
-import { copiesPath } from '../../../../wire/peer-keys.ts'
 import { currentActor } from '../../../lib/actor.ts'
 import { tokenNotes } from '../../../peering/ways.ts'
 import { reportAccess } from '../../access/report.ts'
@@ -134,7 +132,7 @@ export const invitationRoute = route('POST', invitationsPath, {
   handler: invite,
 })
 
-export const forgetCopyRoute = route('DELETE', `${copiesPath}*`, {
+export const forgetCopyRoute = route('DELETE', '/v1/isthmus/copies/*', {
   scope: 'partition',
   atLeader: true,
   needs: permission('peering', 'write'),
@@ -143,7 +141,7 @@ export const forgetCopyRoute = route('DELETE', `${copiesPath}*`, {
   handler: forgetCopy,
 })
 
-export const updatePartnerRoute = route('PUT', `${partnersPath}*`, {
+export const updatePartnerRoute = route('PUT', '/v1/isthmus/partners/*', {
   atLeader: true,
   needs: permission('peering', 'write'),
   body: PartnerUpdate,

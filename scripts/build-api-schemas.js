@@ -41,13 +41,13 @@ class SchemaWriter {
     this.#names = new Map([...namedTypes].map(([name, type]) => [type.id, name]))
   }
 
-  /** Returns OpenAPI's `content` for a route's declaration, or undefined if the route always fails. */
+  /** Returns OpenAPI's `content` for a route's declaration, or null if the route always fails. */
   contentOf(declaration) {
     const [response, media] = ['response', 'content'].map(name => {
       const member = this.#checker.getPropertyOfType(declaration, name)
       return member && this.#checker.getTypeOfSymbol(member)
     })
-    if (response && response.flags & TypeFlags.Never) return undefined
+    if (response && response.flags & TypeFlags.Never) return null
     const content = Object.fromEntries(media ? alternativesOf(media).map(each => [each.value, {}]) : [])
     return response && !isAbsent(response) ? { 'application/json': { schema: this.#schemaOf(response) }, ...content } : content
   }

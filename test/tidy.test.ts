@@ -534,8 +534,8 @@ t.test('every dependency is imported by someone, and everyone imports what is de
   // The styles of the web UI name its font, and the build reads Envoy's API from a package.
   const everywhere = used(sources).add('@fontsource-variable/inter').add('@grpc/grpc-js-xds')
   const spare = Object.keys(manifest.devDependencies).filter(
-    // CycloneDX's validator loads ajv and its formats as optional peer dependencies.
-    name => !programs.has(name) && !everywhere.has(name) && !/^(?:@types\/|ajv)/.test(name),
+    // CycloneDX's validator loads the formats of ajv as optional peer dependencies.
+    name => !programs.has(name) && !everywhere.has(name) && !/^(?:@types\/|ajv-formats)/.test(name),
   )
   t.same(spare, [], 'no development dependency that nothing uses')
   // The package itself is what an embedder imports.

@@ -5,6 +5,7 @@
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { request as httpRequest } from 'node:http'
 import { setTimeout as delay } from 'node:timers/promises'
+import { responseProblem } from './declared-responses.ts'
 
 export interface Recorded {
   name: string
@@ -43,14 +44,24 @@ export interface RawAnswer {
   body: Buffer
 }
 
-/** Sends a request with exactly this path and these headers; fetch would normalize both. */
-export function ask(
+/**
+ * Sends a request with exactly this path and these headers; fetch would normalize both. Throws if a successful response of isthmus differs
+ * from the declaration of its route.
+ */
+export async function ask(
   url: string,
   method: string,
   path: string,
   headers: Record<string, string> = {},
   body?: Buffer | string,
 ): Promise<RawAnswer> {
+  const answer = await exchange(url, method, path, headers, body)
+  const problem = responseProblem(method, path, answer)
+  if (problem !== undefined) throw new Error(`the response to ${method} ${path} differs from its declaration in src/wire/api: ${problem}`)
+  return answer
+}
+
+function exchange(url: string, method: string, path: string, headers: Record<string, string>, body?: Buffer | string): Promise<RawAnswer> {
   const { hostname, port } = new URL(url)
   return new Promise((resolve, reject) => {
     const request = httpRequest({ host: hostname, port, method, path, headers, agent: false }, response => {

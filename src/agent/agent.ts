@@ -22,6 +22,7 @@ import type { NodeAccess } from './members/node-access.ts'
 import { joinedHostToken, openOwnAccess } from './self/own-access.ts'
 import { loadTlsFiles } from './tls/tls-files.ts'
 import { startTelemetry } from './telemetry/statsd-sinks.ts'
+import type { PeriodicTask } from './lib/periodic-task.ts'
 
 export interface AgentOptions {
   logger?: Logger
@@ -164,10 +165,10 @@ async function openClient(config: AgentConfig, settings: JoinSettings, context: 
 }
 
 /** Implements `auto_reload_config`. If the changed files are invalid, the agent keeps its present configuration. */
-function reloadOnChange(sources: ConfigSources, { lifecycle }: LocalParts, logger: Logger): { close(): void } {
+function reloadOnChange(sources: ConfigSources, { lifecycle }: LocalParts, logger: Logger): PeriodicTask {
   const failed = (error: unknown) =>
     logger.error({ error: messageOf(error) }, 'reload failed: the changed configuration is invalid; keeping the current one')
-  return watchConfigFiles(sources.files ?? [], () => void Promise.resolve(lifecycle.reload()).catch(failed))
+  return watchConfigFiles(sources.files ?? [], () => void Promise.resolve(lifecycle.reload()).catch(failed), logger)
 }
 
 function warnOf(config: AgentConfig, logger: Logger): void {

@@ -1,9 +1,10 @@
 /** Applies the file or directory of `isthmus up --apply` whenever it changes and after a restore, and retries what has failed. */
-import { setTimeout as delay } from 'node:timers/promises'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { type ListedFile, historyPath } from '../../wire/apply.ts'
+import { systemClock } from '../../lib/clock.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import { applyFiles } from './apply-files.ts'
 import type { OwnApi } from './own-api.ts'
 import { readListing, skippedAt, versionOf } from './read-files.ts'
@@ -24,8 +25,7 @@ export interface FollowerOptions {
 
 export class FileFollower {
   readonly #options: FollowerOptions
-  readonly #stop = new AbortController()
-  readonly #polling: Promise<void>
+  readonly #polling: PeriodicTask
   /** The content of the files whose items were all applied. */
   #applied = new Map<string, ListedFile>()
   /** The files that the items referred to at the last reading. A change of this set changes the version too, so no write is missed. */
@@ -44,12 +44,11 @@ export class FileFollower {
 
   /** Resolves once a step in progress has ended. */
   async close(): Promise<void> {
-    this.#stop.abort()
-    await this.#polling
+    await this.#polling.close()
     await this.#stopRun()
   }
 
-  async #poll(): Promise<void> {
+  #poll(): PeriodicTask {
     let seen: string | undefined
     let polls = 0
     const look = async () => {
@@ -67,10 +66,8 @@ export class FileFollower {
       const stop = new AbortController()
       this.#run = { stop, done: this.#apply(path, version, stop.signal) }
     }
-    while (await delay(pollMs, true, { signal: this.#stop.signal }).catch(() => false))
-      await look().catch((error: unknown) =>
-        this.#options.logger.debug({ error: messageOf(error) }, 'cannot read the settings of this host; retrying'),
-      )
+    const failure = { level: 'debug', message: 'cannot read the settings of this host; retrying' } as const
+    return new PeriodicTask({ everyMs: pollMs, failure, clock: systemClock, logger: this.#options.logger }, look)
   }
 
   /** Makes the next poll apply the files if something besides them has changed. It holds up no poll, and interrupts no run. */

@@ -7,9 +7,10 @@ import { mkdir, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import type { Logger } from '../../lib/log.ts'
-import type { Clock, Timer } from '../../lib/clock.ts'
+import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { replaceSecretFile, syncFileState } from '../../lib/host/replace-file.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import type { Backup } from './backup.ts'
 
 const keptFiles = 7
@@ -29,7 +30,6 @@ interface DailyBackupOptions {
 
 export function keepDailyBackups(options: DailyBackupOptions): { close(): Promise<void> } {
   const { backup, accessVersion, clock, logger } = options
-  let timer: Timer | undefined
   let saved = { version: '', atMs: -Infinity }
   const saveIfDue = async () => {
     const now = { version: accessVersion(), atMs: clock.monotonicMs() }
@@ -39,17 +39,14 @@ export function keepDailyBackups(options: DailyBackupOptions): { close(): Promis
     await saveAndPrune(options)
     saved = now
   }
-  const run = async () => {
+  const task = new PeriodicTask({ everyMs: checkMs, firstMs: 'now', clock, logger }, async () => {
     const failure = await saveIfDue().then(() => undefined, messageOf)
     if (failure && !backup.scheduleFailure) logger.error({ error: failure }, 'the daily backup failed; retrying')
     backup.scheduleFailure = failure
-    timer = clock.after(checkMs, () => void (running = run()))
-  }
-  let running = run()
+  })
   return {
     async close() {
-      await running
-      timer?.cancel()
+      await task.close()
       await saveIfDue().catch(() => {})
     },
   }

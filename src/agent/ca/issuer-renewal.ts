@@ -4,11 +4,12 @@
  * reported until the source works again.
  */
 import { Backoff } from '../../lib/time/backoff.ts'
-import type { Clock, Timer } from '../../lib/clock.ts'
+import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { actingAs } from '../lib/actor.ts'
 import type { CaRoot } from '../catalog/tables/tables.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import type { IssuerSource } from './issuer.ts'
 import { signerCertificate, signingEndMs, validityOf } from './root.ts'
 import { ProviderError } from './configuration.ts'
@@ -37,7 +38,7 @@ export class IssuerRenewal {
   #failure: string | undefined
   #outage: string | undefined
   #running: Promise<void> | undefined
-  #timer: Timer | undefined
+  #polling: PeriodicTask | undefined
   #closed = false
 
   constructor(parts: RenewalParts) {
@@ -46,12 +47,9 @@ export class IssuerRenewal {
 
   /** Polls until `close`. Later calls do nothing. */
   start(): void {
-    if (this.#timer || this.#closed) return
-    const poll = async () => {
-      if (this.#parts.isLeading()) await this.look()
-      if (!this.#closed) this.#timer = this.#parts.clock.after(pollMs, () => void poll())
-    }
-    this.#timer = this.#parts.clock.after(0, () => void poll())
+    if (this.#closed) return
+    const { isLeading, clock, logger } = this.#parts
+    this.#polling ??= new PeriodicTask({ everyMs: pollMs, firstMs: 0, clock, logger }, () => (isLeading() ? this.look() : undefined))
   }
 
   /** Renews the issuer if it is due. Never rejects. */
@@ -69,7 +67,7 @@ export class IssuerRenewal {
 
   close(): void {
     this.#closed = true
-    this.#timer?.cancel()
+    this.#polling?.stop()
   }
 
   async #look(): Promise<void> {

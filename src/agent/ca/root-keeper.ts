@@ -2,12 +2,12 @@
  * Manages the CA's configuration, roots and issuer: applies changes one at a time, watches the changes of other servers, and runs renewals.
  * Everything is stored before it is used, so several servers with one store act as one CA.
  */
-import type { Timer } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { absenceLimitMs, backdateMs } from '../../lib/time/validity.ts'
 import { keys } from '../catalog/keys.ts'
 import type { CaRoot, Tables } from '../catalog/tables/tables.ts'
 import type { Op, Store, Watch } from '../store/store.ts'
+import type { PeriodicTask } from '../lib/periodic-task.ts'
 import {
   configurationWith,
   isSupplied,
@@ -62,7 +62,7 @@ export class RootKeeper {
   /** The CA configuration from the agent's own settings, unless its provider is the built-in one. It overrides the stored configuration. */
   readonly #own: GivenConfiguration | undefined
   readonly #renewal: RootRenewal
-  readonly #pruning: Timer
+  readonly #pruning: PeriodicTask
   #state: CaState
   #watch: Watch | undefined
   #closed = false
@@ -156,7 +156,7 @@ export class RootKeeper {
   close(): void {
     this.#closed = true
     this.#watch?.close()
-    this.#pruning.cancel()
+    this.#pruning.stop()
     this.#renewal.close()
     this.issuer.close()
   }

@@ -1,10 +1,10 @@
 /** Deletes former roots and their keys once every leaf that they signed has expired. */
-import type { Clock, Timer } from '../../lib/clock.ts'
-import { messageOf } from '../../lib/errors.ts'
+import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { actingAs } from '../lib/actor.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Store } from '../store/store.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import { deleteRoot, putLedger, readLedger, readRoots } from './ca-records.ts'
 
 const everyMs = 3_600_000
@@ -21,14 +21,12 @@ interface PruningParts {
   logger: Logger
 }
 
-export function pruneRoots({ store, leaderStore, isLeading, leafTtlMs, clock, logger }: PruningParts): Timer {
+export function pruneRoots({ store, leaderStore, isLeading, leafTtlMs, clock, logger }: PruningParts): PeriodicTask {
   /**
    * When this process first saw each former root, in monotonic ms. Deleting a root also requires monotonic time to pass, because the wall
    * clock may be ahead.
    */
   let seenMs = new Map<string, number>()
-  let timer: Timer
-  let isOver = false
   const prune = async () => {
     const { ledger, modRevision } = await readLedger(store)
     const former = (await readRoots(store)).filter(root => !root.active && !root.isStaged)
@@ -48,17 +46,6 @@ export function pruneRoots({ store, leaderStore, isLeading, leafTtlMs, clock, lo
     const ops = [...ended.flatMap(deleteRoot), putLedger({ ...ledger, neededUntilMs })]
     await actingAs({ operation: 'ca-root expiry' }, () => leaderStore.txn({ compare, ops }))
   }
-  const run = async () => {
-    await prune().catch((error: unknown) =>
-      logger.error({ error: messageOf(error) }, 'removing expired CA roots failed; retrying in an hour'),
-    )
-    if (!isOver) timer = clock.after(everyMs, () => void run())
-  }
-  timer = clock.after(everyMs, () => void run())
-  return {
-    cancel() {
-      isOver = true
-      timer.cancel()
-    },
-  }
+  const failure = { level: 'error', message: 'removing expired CA roots failed; retrying in an hour' } as const
+  return new PeriodicTask({ everyMs, failure, clock, logger }, prune)
 }

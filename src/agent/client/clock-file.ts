@@ -4,11 +4,12 @@
  */
 import { readFileSync } from 'node:fs'
 import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
-import type { Clock, Timer } from '../../lib/clock.ts'
+import type { Clock } from '../../lib/clock.ts'
 import { negligibleSkewMs, SavedClock, type ClusterClock } from '../../lib/time/cluster-clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import type { ServerLink } from './link/server-link.ts'
 
 const writeEveryMs = 10_000
@@ -23,7 +24,7 @@ interface ClockFileOptions {
 
 export class ClockFile {
   readonly #options: ClockFileOptions
-  #timer: Timer | undefined
+  readonly #task: PeriodicTask
   #offsetMs = 0
   /** Whether the time in the file was saved without a connection to a server. */
   #isUnconfirmed = false
@@ -34,19 +35,12 @@ export class ClockFile {
     const saved = read(options.path)
     if (saved) options.clusterClock.restore(saved)
     this.#isUnconfirmed = saved !== undefined
-    this.#writeLater()
+    this.#task = new PeriodicTask({ everyMs: writeEveryMs, clock: options.clock, logger: options.logger }, () => this.#write())
   }
 
   close(): void {
-    this.#timer?.cancel()
+    this.#task.stop()
     this.#write()
-  }
-
-  #writeLater(): void {
-    this.#timer = this.#options.clock.after(writeEveryMs, () => {
-      this.#write()
-      this.#writeLater()
-    })
   }
 
   /**

@@ -4,23 +4,24 @@
  */
 import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
+import { systemClock } from '../../lib/clock.ts'
+import type { Logger } from '../../lib/log.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 
 const everyMs = 1000
 
 /** Calls `changed` after a change, once the files were the same at two polls in a row. */
-export function watchConfigFiles(paths: readonly string[], changed: () => void, intervalMs = everyMs): { close(): void } {
+export function watchConfigFiles(paths: readonly string[], changed: () => void, logger: Logger): PeriodicTask {
   let known = signatureOf(paths)
   let seen = known
-  const timer = setInterval(() => {
+  return new PeriodicTask({ everyMs, clock: systemClock, logger }, () => {
     const now = signatureOf(paths)
     const isSettled = now === seen
     seen = now
     if (!isSettled || now === known) return
     known = now
     changed()
-  }, intervalMs)
-  timer.unref()
-  return { close: () => clearInterval(timer) }
+  })
 }
 
 function signatureOf(paths: readonly string[]): string {

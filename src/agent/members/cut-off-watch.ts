@@ -3,8 +3,9 @@
  * server would serve stale data and could not write the agents' registrations; without the leader, it could not renew sessions. If the
  * other servers are cut off as well, or do not respond, the agents stay, because stale data are better than none.
  */
-import type { Clock, Timer } from '../../lib/clock.ts'
+import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import type { ServerView } from './server-view.ts'
 
 export interface CutOffWatchOptions {
@@ -26,22 +27,15 @@ export class CutOffWatch {
   readonly #options: CutOffWatchOptions
   #wasCutOff = false
   #isRefusing = false
-  #timer: Timer | undefined
-  #closed = false
+  readonly #task: PeriodicTask
 
   constructor(options: CutOffWatchOptions) {
     this.#options = options
-    this.#plan()
+    this.#task = new PeriodicTask({ everyMs: beatMs, clock: options.clock, logger: options.logger }, stopped => this.#beat(stopped))
   }
 
   close(): void {
-    this.#closed = true
-    this.#timer?.cancel()
-  }
-
-  #plan(): void {
-    if (this.#closed) return
-    this.#timer = this.#options.clock.after(beatMs, () => void this.#beat().finally(() => this.#plan()))
+    this.#task.stop()
   }
 
   #problem(): string | undefined {
@@ -49,7 +43,7 @@ export class CutOffWatch {
     return view.isCutOff ? storeProblem : leaderProblem?.()
   }
 
-  async #beat(): Promise<void> {
+  async #beat(stopped: AbortSignal): Promise<void> {
     const { isOtherBetter, refuse, logger } = this.#options
     const problem = this.#problem()
     const isCutOff = problem !== undefined
@@ -58,7 +52,7 @@ export class CutOffWatch {
     this.#wasCutOff = isCutOff
     if (isCutOff ? !isSure || this.#isRefusing : !this.#isRefusing) return
     if (isCutOff && !(await isOtherBetter())) return
-    if (this.#closed || (this.#problem() !== undefined) !== isCutOff) return
+    if (stopped.aborted || (this.#problem() !== undefined) !== isCutOff) return
     this.#isRefusing = isCutOff
     refuse(problem)
     if (problem === storeProblem) logger.error('this server is cut off from the store; its nodes are sent to other servers')

@@ -3,7 +3,7 @@
  * server as lost, so that clients do not look for the service `consul` there. A single server has no member record.
  */
 import { inTime } from '../../lib/time/abort.ts'
-import type { Clock, Timer } from '../../lib/clock.ts'
+import type { Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { isSameRecord, unchanged } from '../catalog/commit.ts'
@@ -13,6 +13,7 @@ import type { AutopilotSettings } from '../servers/autopilot.ts'
 import type { Servers } from '../servers/servers.ts'
 import type { Store } from '../store/store.ts'
 import { sharedLeaseMs } from '../store/leader-election.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import { Member, putMember, type MemberTable } from './members.ts'
 import type { NodeRecords } from './node-records.ts'
 
@@ -52,9 +53,7 @@ export class ServerNodes {
   readonly #options: ServerNodesOptions
   /** For each server, the number of consecutive beats in which its presence record was missing. */
   readonly #absent = new Map<string, number>()
-  #working: Promise<void> | undefined
-  #timer: Timer | undefined
-  #closed = false
+  #task: PeriodicTask | undefined
 
   constructor(options: ServerNodesOptions) {
     this.#options = options
@@ -62,15 +61,10 @@ export class ServerNodes {
 
   /** Starts the beats. Resolves after the first attempt to write this server's own member record. */
   start(): Promise<void> {
-    this.#working ??= this.#beat()
-      .catch((error: unknown) => {
-        if (!this.#closed) this.#options.logger.warn({ error: messageOf(error) }, 'writing the state of a server failed; retrying')
-      })
-      .finally(() => {
-        this.#working = undefined
-        if (!this.#closed) this.#timer = this.#options.clock.after(beatMs, () => void this.start())
-      })
-    return this.#working
+    const { clock, logger } = this.#options
+    const failure = { level: 'warn', message: 'writing the state of a server failed; retrying' } as const
+    this.#task ??= new PeriodicTask({ everyMs: beatMs, firstMs: 'now', failure, clock, logger }, () => this.#beat())
+    return this.#task.latestRun
   }
 
   /**
@@ -82,7 +76,7 @@ export class ServerNodes {
     this.close()
     const left = (async () => {
       await agent.close()
-      await this.#working
+      await this.#task?.close()
       await records.leave(servers.own.id)
     })()
     await inTime(clock, leaveTimeoutMs, left, () => new Error('the store does not answer')).catch((error: unknown) =>
@@ -91,8 +85,7 @@ export class ServerNodes {
   }
 
   close(): void {
-    this.#closed = true
-    this.#timer?.cancel()
+    this.#task?.stop()
   }
 
   async #beat(): Promise<void> {

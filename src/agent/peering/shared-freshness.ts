@@ -4,8 +4,7 @@
  * peer's data as a whole is published, which is never less than the age of any one service.
  */
 import * as z from 'zod'
-import type { Clock, Timer } from '../../lib/clock.ts'
-import { messageOf } from '../../lib/errors.ts'
+import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { evidences, type FreshnessFacts } from '../../mesh/peering/freshness.ts'
 import { putRecord } from '../catalog/commit.ts'
@@ -13,6 +12,7 @@ import { keys } from '../catalog/keys.ts'
 import { keepWatching } from '../store/keep-watching.ts'
 import type { Store, Watch } from '../store/store.ts'
 import type { Term } from '../store/leader-election.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 
 /** This interval plus the digest interval must stay below the age up to which imported data counts as fresh. */
 const writeEveryMs = 10_000
@@ -45,7 +45,7 @@ export class SharedFreshness {
   readonly #options: SharedFreshnessOptions
   readonly #watch: Watch
   #report: { peers: Report['peers']; atMs: number } | undefined
-  #timer: Timer | undefined
+  #task: PeriodicTask | undefined
 
   constructor(options: SharedFreshnessOptions) {
     this.#options = options
@@ -73,20 +73,15 @@ export class SharedFreshness {
   start(term: Term): void {
     const { clock, logger } = this.#options
     this.stop()
-    const again = () => {
-      this.#timer = clock.after(writeEveryMs, () => {
-        this.#write(term)
-          .catch((error: unknown) =>
-            logger.debug({ error: messageOf(error) }, 'failed to send peering freshness to the other servers; retrying'),
-          )
-          .finally(() => term.holds && again())
-      })
-    }
-    again()
+    const failure = { level: 'debug', message: 'failed to send peering freshness to the other servers; retrying' } as const
+    const task: PeriodicTask = new PeriodicTask({ everyMs: writeEveryMs, failure, clock, logger }, () =>
+      term.holds ? this.#write(term) : task.stop(),
+    )
+    this.#task = task
   }
 
   stop(): void {
-    this.#timer?.cancel()
+    this.#task?.stop()
   }
 
   close(): void {

@@ -2,10 +2,10 @@
  * Migrates the data that several servers share to a new format, once all of them can read it. The leader does this; if it stops meanwhile,
  * the next leader continues.
  */
-import type { Clock, Timer } from '../../lib/clock.ts'
-import { messageOf } from '../../lib/errors.ts'
+import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { SharedFormat } from '../store/shared-format.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import type { Servers } from './servers.ts'
 
 export interface FormatChangeOptions {
@@ -26,12 +26,11 @@ const lateWriteMs = 10_000
 
 export class FormatChange {
   readonly #options: FormatChangeOptions
-  #timer: Timer | undefined
+  #task: PeriodicTask | undefined
   #isWaiting = false
   /** Since when all servers have been able to read the new format, in monotonic ms. */
   #readySinceMs: number | undefined
   #raisedAtMs: number | undefined
-  #working: Promise<void> = Promise.resolve()
 
   constructor(options: FormatChangeOptions) {
     this.#options = options
@@ -40,29 +39,18 @@ export class FormatChange {
   start(): Promise<void> {
     this.#readySinceMs = undefined
     this.#raisedAtMs = undefined
-    this.#plan()
+    const { format, clock, logger } = this.#options
+    if (!format.isBehind) return Promise.resolve()
+    const failure = { level: 'warn', message: 'stored data could not be migrated to the new format; trying again' } as const
+    this.#task = new PeriodicTask({ everyMs: checkMs, failure, clock, logger }, async () => {
+      await this.#check()
+      if (!format.isBehind) this.#task?.stop()
+    })
     return Promise.resolve()
   }
 
   async stop(): Promise<void> {
-    this.#timer?.cancel()
-    this.#timer = undefined
-    await this.#working
-  }
-
-  #plan(): void {
-    const { format, clock, logger } = this.#options
-    if (!format.isBehind) return
-    const failed = (error: unknown) =>
-      logger.warn({ error: messageOf(error) }, 'stored data could not be migrated to the new format; trying again')
-    this.#timer = clock.after(checkMs, () => {
-      this.#working = this.#check()
-        .catch(failed)
-        .finally(() => {
-          // Do not schedule again after `stop`.
-          if (this.#timer) this.#plan()
-        })
-    })
+    await this.#task?.close()
   }
 
   async #check(): Promise<void> {

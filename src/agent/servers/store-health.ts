@@ -1,7 +1,8 @@
 /** The leader logs when a member of etcd fails, and when it recovers. Nothing else would report that while etcd still has a quorum. */
-import type { Clock, Timer } from '../../lib/clock.ts'
+import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { StoreMember } from '../store/store.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import type { Duty } from './duties.ts'
 
 export interface StoreHealthOptions {
@@ -16,38 +17,28 @@ export class StoreHealth implements Duty {
   readonly #options: StoreHealthOptions
   /** The problem of each failed member, by name: empty if it does not respond, `stray` if it belongs to another cluster. */
   readonly #failed = new Map<string, string>()
-  #timer: Timer | undefined
-  /** A token that changes with each start and stop, so that late responses are ignored. */
-  #term = {}
+  #task: PeriodicTask | undefined
 
   constructor(options: StoreHealthOptions) {
     this.#options = options
   }
 
   start(): Promise<void> {
-    this.#plan((this.#term = {}))
+    const { clock, logger } = this.#options
+    this.#task?.stop()
+    this.#task = new PeriodicTask({ everyMs, clock, logger }, async stopped => {
+      const asked = this.#options.members()
+      if (!asked) return this.#task?.stop()
+      // Other components already log that the store does not respond.
+      const members = await asked.catch(() => [])
+      if (!stopped.aborted) this.#compare(members)
+    })
     return Promise.resolve()
   }
 
   stop(): void {
-    this.#term = {}
-    this.#timer?.cancel()
+    this.#task?.stop()
     this.#failed.clear()
-  }
-
-  #plan(term: object): void {
-    this.#timer = this.#options.clock.after(everyMs, () => {
-      const asked = this.#options.members()
-      if (!asked) return
-      void asked
-        // Other components already log that the store does not respond.
-        .catch(() => [])
-        .then(members => {
-          if (this.#term !== term) return
-          this.#compare(members)
-          this.#plan(term)
-        })
-    })
   }
 
   #compare(members: readonly StoreMember[]): void {

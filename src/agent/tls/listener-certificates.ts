@@ -10,6 +10,7 @@ import { ruleOptions } from '../lib/tls-suites.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { keepCertificateFresh, type ServerCertificate } from '../ca/fresh-certificate.ts'
 import type { ListenerTls } from '../config/tls-settings.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import { loadTlsFiles, signatureOf, type LoadedFiles } from './tls-files.ts'
 
 export interface ListenerCertificatesOptions {
@@ -28,7 +29,7 @@ const checkEveryMs = 500
 export class ListenerCertificates {
   readonly #options: ListenerCertificatesOptions
   readonly #listeners = new Set<() => void>()
-  readonly #timer: NodeJS.Timeout
+  readonly #polling: PeriodicTask
   #settings: ListenerTls
   #files: LoadedFiles
   #own: ServerCertificate | undefined
@@ -46,8 +47,8 @@ export class ListenerCertificates {
     this.#settings = options.settings
     this.#files = files
     this.#handled = this.#seen = signature
-    this.#timer = setInterval(() => this.#checkFiles(), options.everyMs ?? checkEveryMs)
-    this.#timer.unref()
+    const { everyMs = checkEveryMs, logger } = options
+    this.#polling = new PeriodicTask({ everyMs, clock: systemClock, logger }, () => this.#checkFiles())
   }
 
   /** Loads the listener's certificates. Throws if the files cannot be used. */
@@ -88,7 +89,7 @@ export class ListenerCertificates {
 
   close(): void {
     this.#closed = true
-    clearInterval(this.#timer)
+    this.#polling.stop()
     this.#renewal?.close()
     this.#listeners.clear()
   }

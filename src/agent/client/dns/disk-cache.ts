@@ -7,12 +7,13 @@ import { readFileSync, statSync, utimesSync } from 'node:fs'
 import { dirname } from 'node:path'
 import * as z from 'zod'
 import { verifiedText, withChecksum } from '../../../lib/text/checked-json.ts'
-import type { Clock, Timer } from '../../../lib/clock.ts'
+import type { Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { makeDirectory } from '../../lib/make-directory.ts'
 import { replaceSecretFile } from '../../../lib/host/replace-file.ts'
 import { parseNameAnswer, parseNameKey } from '../../../wire/dns/remote-names.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 import type { NameUpdates } from './updates.ts'
 
 export interface NameDiskCacheOptions {
@@ -31,20 +32,18 @@ const writeEveryMs = 15_000
 export class NameDiskCache {
   readonly #options: NameDiskCacheOptions
   #written: number
-  #writing: Promise<void> = Promise.resolve()
-  #timer: Timer | undefined
+  readonly #task: PeriodicTask
 
   /** Loads the file into the name cache. */
   constructor(options: NameDiskCacheOptions) {
     this.#options = options
     this.#load()
     this.#written = options.updates.cache.revision
-    this.#later()
+    this.#task = new PeriodicTask({ everyMs: writeEveryMs, clock: options.clock, logger: options.logger }, () => this.#write())
   }
 
   async close(): Promise<void> {
-    this.#timer?.cancel()
-    await this.#writing
+    await this.#task.close()
     await this.#write()
   }
 
@@ -65,13 +64,6 @@ export class NameDiskCache {
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT')
         logger.warn({ path, error: messageOf(error) }, 'cannot read the cached names; DNS needs a server for them')
     }
-  }
-
-  #later(): void {
-    this.#timer = this.#options.clock.after(writeEveryMs, () => {
-      this.#writing = this.#write()
-      this.#later()
-    })
   }
 
   async #write(): Promise<void> {

@@ -3,9 +3,10 @@
  * just done so. The last minutes are retained, so that a server that lost its connection can catch up. With authentication, current etcd
  * versions let only root compact: etcd must then compact by itself, and the server checks that it does.
  */
-import type { Clock, Timer } from '../../../lib/clock.ts'
+import type { Clock } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { etcdApi } from '../../../wire/etcd-api.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 import type { Connection } from './connection.ts'
 import { reasonOf, Refusal } from './errors.ts'
 import type { Feed } from './feed.ts'
@@ -38,13 +39,15 @@ export class Compaction {
   #notes: { etcd: number; bytes: number }[] = []
   /** The oldest revision that this server was not allowed to compact, and that etcd still has. */
   #refused: { etcd: number; bytes: number; atMs: number } | undefined
-  #timer: Timer | undefined
-  #closed = false
+  readonly #task: PeriodicTask
 
   constructor(options: CompactionOptions) {
     this.#options = options
     // Add jitter, so that servers that start together do not compact together.
-    this.#plan(everyMs * (0.5 + Math.random() / 2))
+    const firstMs = everyMs * (0.5 + Math.random() / 2)
+    const { clock, logger } = options
+    const failed = (error: unknown) => logger.debug({ error: reasonOf(error) }, 'dropping old revisions of etcd failed; trying again')
+    this.#task = new PeriodicTask({ everyMs, firstMs, clock, logger }, () => this.round().catch(failed))
   }
 
   get isOverdue(): boolean {
@@ -54,19 +57,7 @@ export class Compaction {
   }
 
   close(): void {
-    this.#closed = true
-    this.#timer?.cancel()
-  }
-
-  #plan(ms: number): void {
-    if (this.#closed) return
-    this.#timer = this.#options.clock.after(ms, () => {
-      void this.round()
-        .catch((error: unknown) =>
-          this.#options.logger.debug({ error: reasonOf(error) }, 'dropping old revisions of etcd failed; trying again'),
-        )
-        .then(() => this.#plan(everyMs))
-    })
+    this.#task.stop()
   }
 
   async round(): Promise<void> {

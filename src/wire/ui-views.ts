@@ -112,7 +112,11 @@ export interface ViewError {
 }
 
 /** An update of one view: its whole value, the rows that differ from the client's version, or an error. */
-export type ViewUpdate = { version: string } & ({ value: unknown } | { put: Row[]; removed: string[] } | { error: ViewError })
+export type ViewUpdate = { version: string } & (
+  | { value: unknown }
+  | { put: (Row & Record<string, unknown>)[]; removed: string[] }
+  | { error: ViewError }
+)
 
 export interface ViewsAnswer {
   /** The views that have changed, by key. */

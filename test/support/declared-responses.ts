@@ -51,5 +51,11 @@ export function responseProblem(method: string, url: string, { status, headers, 
   if (!validators.has(schema)) validators.set(schema, ajv.compile({ ...schema, components: document.components }))
   const validate = validators.get(schema)!
   if (validate(JSON.parse(String(headers['content-encoding'] === 'gzip' ? gunzipSync(body) : body)))) return undefined
-  return validate.errors!.map(({ instancePath, message, params }) => `${instancePath} ${message} ${JSON.stringify(params)}`).join('; ')
+  // Each alternative of a union has its own errors. The deepest ones are most likely about the intended alternative.
+  const depthOf = ({ instancePath }: { instancePath: string }) => instancePath.split('/').length
+  const deepest = Math.max(...validate.errors!.map(depthOf))
+  return validate
+    .errors!.filter(each => depthOf(each) === deepest)
+    .map(({ instancePath, message, params }) => `${instancePath} ${message} ${JSON.stringify(params)}`)
+    .join('; ')
 }

@@ -11,9 +11,17 @@ export const WhatIfRequest = z.object({
   delete: z.array(z.object({ kind: z.string(), name: z.string() })).default([]),
 })
 
-export type EntryJson<Kind extends ConfigEntryKind = ConfigEntryKind> = Kind extends unknown
-  ? RecordJson<(typeof configEntryKinds)[Kind]>
-  : never
+type Encoded<Kind extends ConfigEntryKind> = RecordJson<(typeof configEntryKinds)[Kind]>
+type OrNull<Json, Key extends keyof Json> = Omit<Json, Key> & { [Each in Key]: NonNullable<Json[Each]> | null }
+type HttpRule = NonNullable<Encoded<'http-route'>['Rules']>[number]
+
+/** The entries in which config-entry-json.ts writes null for a missing list. */
+interface WithNulls {
+  'service-router': OrNull<Encoded<'service-router'>, 'Routes'>
+  'http-route': Omit<Encoded<'http-route'>, 'Rules'> & { Rules?: OrNull<HttpRule, 'Matches' | 'Services'>[] }
+}
+
+export type EntryJson<Kind extends ConfigEntryKind = ConfigEntryKind> = Kind extends keyof WithNulls ? WithNulls[Kind] : Encoded<Kind>
 
 export interface ConfigApi {
   'PUT /v1/config': { request: object; response: boolean }

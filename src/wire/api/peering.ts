@@ -4,7 +4,8 @@ import type { Peering } from '../../mesh/peering/peering.ts'
 import type { Guest } from '../../mesh/peering/guest.ts'
 import type { AppTarget } from '../../lib/dial/app.ts'
 import type { AppliedEntry } from '../../mesh/records/applied-files.ts'
-import type { OpenItems } from '../../mesh/records/open-items.ts'
+import type { OpenItems, OpenPort } from '../../mesh/records/open-items.ts'
+import type { History } from '../../mesh/records/history.ts'
 import type { EstablishResult, InviteRequest, InviteResult, PartnerUpdate } from '../invitation.ts'
 import type { OffboardRequest, Removal } from '../access-report.ts'
 import type { Status } from '../status.ts'
@@ -27,6 +28,12 @@ export const PeeringTokenRequest = z.object({ ...shared, serverExternalAddresses
 export const EstablishRequest = z.object({ ...shared, peeringToken: z.string().default('') })
 
 export type PeeringJson = RecordJson<typeof Peering>
+
+/** The response also has members that `isthmus apply` does not read. */
+export interface OpenItemsJson extends OpenItems {
+  ports: Record<string, (OpenPort & { target?: string })[]>
+  histories?: Record<string, History & { createIndex?: number; modifyIndex?: number }>
+}
 
 export interface PeeringApi {
   'POST /v1/peering/token': { request: typeof PeeringTokenRequest; response: { PeeringToken: string } }
@@ -63,7 +70,7 @@ export interface PeeringApi {
   'PUT /v1/internal/isthmus/apply': { request: ApplyRequest; response: ApplyResult }
   'GET /v1/internal/isthmus/applied': { response: AppliedEntry[] }
   'PUT /v1/internal/isthmus/applied': { request: z.input<typeof AppliedEntry>; response: number }
-  'GET /v1/internal/isthmus/applied/open': { response: OpenItems }
+  'GET /v1/internal/isthmus/applied/open': { response: OpenItemsJson }
   'GET /v1/internal/isthmus/applied/history': { response: number }
   'PUT /v1/internal/isthmus/applied/history': { request: z.input<typeof HistoryReport>; response: boolean }
   'PUT /v1/internal/isthmus/applied/import': { request: ImportEdit; response: ShareResult }

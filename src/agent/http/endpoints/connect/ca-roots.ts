@@ -17,11 +17,10 @@ import { permission, permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Route, route, type ServerCall } from '../../route.ts'
-import type { ServerParts } from '../../parts.ts'
 
 export const caNotRelayed = 'Permission denied: unless ACLs deny by default, the CA is configured on a server; run this command there'
 const decoding = { prefix: 'Request decode failed' }
-const clusterOf = ({ agent, unfiltered }: ServerCall) => Object.assign(Object.create(agent) as ServerParts, { tables: unfiltered })
+const clusterOf = ({ agent, unfiltered }: ServerCall) => Object.assign(Object.create(agent) as typeof agent, { tables: unfiltered })
 
 /** Runs a change of the CA. Returns a report if it has activated or staged a root. */
 export async function withRootReport(call: ServerCall, change: () => Promise<void>): Promise<AccessReport | undefined> {

@@ -47,7 +47,7 @@ async function join(i: number, { port, encryptKey, services }: Task): Promise<Li
   const address = { host: '127.0.0.1', port }
   const membership = await Membership.open({
     applicant: { node, datacenter: 'dc1', nodeId: randomUUID(), domain: 'consul' },
-    means: { addresses: [address], encryptKey: Buffer.from(encryptKey, 'base64'), caFiles: [] },
+    joinConfig: { addresses: [address], encryptKey: Buffer.from(encryptKey, 'base64'), caFiles: [] },
     directory: undefined,
     retryIntervalMs: 1000,
     maxAttempts: 10,

@@ -12,7 +12,7 @@ import { followsFileMeta } from '../mesh/catalog/single-host.ts'
 import { openAgentLog } from './telemetry/agent-log.ts'
 import { ownApi } from './apply/own-api.ts'
 import type { ClientOptions } from './client-agent.ts'
-import { judgeConsulData } from './config/consul-data.ts'
+import { checkConsulData } from './config/consul-data.ts'
 import type { JoinSettings } from './config/join-settings.ts'
 import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
 import { watchConfigFiles } from './config/watch-files.ts'
@@ -73,7 +73,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
   const config = loadConfig(sources)
   const { extension } = options
   if (extension && config.join) throw new MeshError('invalid', '--kubernetes needs a server; set server = true')
-  const consulData = judgeConsulData(config.dataDir, config.join ? 'client' : 'server')
+  const consulData = checkConsulData(config.dataDir, config.join ? 'client' : 'server')
   options.onConfig?.(config)
   const log = options.logger ? undefined : openAgentLog(config)
   const logger = options.logger ?? log!.logger

@@ -13,7 +13,7 @@ import { wireAgent } from './server-agent.ts'
 import { watchFiles } from './http/access/restored-files.ts'
 import { readArchive, withKey } from './backup/archive-with-key.ts'
 import type { Backup } from './backup/backup.ts'
-import { judgeConsulData } from './config/consul-data.ts'
+import { checkConsulData } from './config/consul-data.ts'
 import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
 import { hasOwnData, sharesStore } from './config/own-data.ts'
 import { readKeyFile } from './store/cluster-key.ts'
@@ -77,7 +77,7 @@ async function inPlaceOfDamaged(dataDir: string, restore: () => Promise<string[]
 
 async function withBackup<T>(config: AgentConfig, work: (backup: Backup, parts: ServerParts) => Promise<T>): Promise<T> {
   if (config.join) throw new MeshError('invalid', 'a client agent has no data of the cluster; run this on a server')
-  judgeConsulData(config.dataDir, 'server')
+  checkConsulData(config.dataDir, 'server')
   const log = openAgentLog(config)
   // Keep the process alive during `work`: the agent's own timers and sockets do not.
   const alive = setInterval(() => {}, 2 ** 30)

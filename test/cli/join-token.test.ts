@@ -36,8 +36,8 @@ t.test('an agent whose token names only a closed port on loopback says what to d
   const { stdout: token } = await against(agent.url)(['join-token', 'create'])
   await agent.close()
   const applicant = { node: 'web-1', datacenter: undefined, nodeId: '', domain: 'consul' }
-  const means = { addresses: [], caFiles: [], token }
-  await t.rejects(join(applicant, { means, former: undefined, key: await createKey(), clock: systemClock }), {
+  const joinConfig = { addresses: [], caFiles: [], token }
+  await t.rejects(join(applicant, { joinConfig, former: undefined, key: await createKey(), clock: systemClock }), {
     message: /ECONNREFUSED.*; the join token names only 127\.0\.0\.1:\d+, which other hosts cannot reach/,
   })
 })

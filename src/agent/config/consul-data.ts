@@ -12,7 +12,7 @@ const marks = ['raft', 'serf']
  * Throws if a server's directory has only Consul's data. Returns a warning if it also has a store of isthmus, or if the agent is a client,
  * which loses only the services that were registered over the API.
  */
-export function judgeConsulData(dataDir: string | undefined, role: Role = 'server'): string | undefined {
+export function checkConsulData(dataDir: string | undefined, role: Role = 'server'): string | undefined {
   const found = dataDir === undefined ? [] : marks.filter(name => existsSync(join(dataDir, name)))
   if (dataDir === undefined || found.length === 0) return undefined
   const what = `data_dir ${dataDir} holds data of Consul (${found.join(', ')})`

@@ -4,7 +4,7 @@
  * would unexpectedly become a new cluster.
  */
 import { MeshError } from '../../lib/errors.ts'
-import { judgeConsulData } from './consul-data.ts'
+import { checkConsulData } from './consul-data.ts'
 import { hasOwnData } from './own-data.ts'
 import type { FileConfig } from './schema.ts'
 import type { AgentConfig } from './resolve.ts'
@@ -41,7 +41,7 @@ export function judgeDevServer({ bootstrapExpect, store }: FileConfig): void {
 export function judgeMembership(setting: string, dataDir: string | undefined): string {
   if (dataDir === undefined) return `${setting}: ${missing}. With an empty data_dir the agent would not start; ${choices}`
   if (hasOwnData(dataDir)) return `${setting} has no meaning here: ${missing}. It continues with the data in ${dataDir}`
-  judgeConsulData(dataDir)
+  checkConsulData(dataDir)
   throw new MeshError('unsupported', `${setting}: ${missing}. ${dataDir} is empty, and it would become a new cluster; ${choices}`)
 }
 

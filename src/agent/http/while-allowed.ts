@@ -7,7 +7,7 @@ const noteEveryMs = 60_000
 /** Calls `end` once, as soon as the caller has lost a permission, which may be at once. */
 function onRevoked({ caller, unfiltered }: Pick<CommonCall, 'caller' | 'unfiltered'>, end: (reason: unknown) => void): { close(): void } {
   if (caller.topics.length === 0) return { close() {} }
-  const judge = () => {
+  const reauthorize = () => {
     try {
       caller.renew()
     } catch (reason) {
@@ -15,8 +15,8 @@ function onRevoked({ caller, unfiltered }: Pick<CommonCall, 'caller' | 'unfilter
       end(reason)
     }
   }
-  const subscription = unfiltered.subscribe(() => caller.topics, judge)
-  judge()
+  const subscription = unfiltered.subscribe(() => caller.topics, reauthorize)
+  reauthorize()
   return subscription
 }
 

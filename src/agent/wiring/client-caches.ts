@@ -64,7 +64,7 @@ export function openClientCaches(options: CacheOptions) {
       localAgent,
       resolver: acl.resolver,
       extendsTokens: extendsTokens(config.acl.remote.downPolicy),
-      ...(hostToken && { patience: { keptMs: currentRulesMs, firstMs: currentRulesMs } }),
+      ...(hostToken && { timeouts: { keptMs: currentRulesMs, firstMs: currentRulesMs } }),
       defaultToken,
       async onAccepted(proxyId, token) {
         if (!(await adoptSidecarToken(proxyId, token, { localAgent, tokens, resolver: acl.resolver }))) return

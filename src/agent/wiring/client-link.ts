@@ -46,7 +46,7 @@ export async function openLink(given: AgentConfig, settings: JoinSettings, optio
   const { id, isBusy, metrics, clock, logger, closing } = options
   const { dataDir, nodeName } = given
   // The join settings at startup. A reload replaces them, including the server addresses.
-  const joinSettings = { ...settings, trustsAnyone: given.allowUnauthenticatedClients }
+  const joinConfig = { ...settings, trustsAnyone: given.allowUnauthenticatedClients }
   const mistaken = hasJoined(dataDir) ? undefined : mistakenFile(settings)
   if (mistaken !== undefined) logger.warn(mistaken)
   const membership = closing.keep(
@@ -58,7 +58,7 @@ export async function openLink(given: AgentConfig, settings: JoinSettings, optio
         nodeId: id,
         domain: given.domain.replace(/\.$/, ''),
       },
-      means: joinSettings,
+      joinConfig,
       directory: dataDir && join(dataDir, clientDirectory),
       ...settings,
       signal: options.signal,

@@ -14,7 +14,7 @@ export async function join(t: Test, token: string, node = 'app-1', directory?: s
   const log: string[] = []
   const membership = await Membership.open({
     applicant: { node, datacenter: undefined, nodeId: '', domain: 'consul' },
-    means: { addresses: [], caFiles: [], token },
+    joinConfig: { addresses: [], caFiles: [], token },
     directory,
     retryIntervalMs: 1000,
     maxAttempts: 1,

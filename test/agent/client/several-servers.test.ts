@@ -42,7 +42,7 @@ t.test('two servers admit no more nodes than a token allows, and give each certi
       // The token names both servers, and this host may ask only one.
       const token = encodeJoinToken({ ...decodeJoinToken(text), addresses: [`127.0.0.1:${addresses[0]!.port}`] })
       return joinCluster(applicant, {
-        means: { addresses, caFiles: [], token },
+        joinConfig: { addresses, caFiles: [], token },
         former: undefined,
         key: await createKey(),
         clock: systemClock,
@@ -80,7 +80,7 @@ t.test('a host whose answer was lost asks another server, which knows that it wa
   for (const server of servers) {
     const token = encodeJoinToken({ ...decodeJoinToken(text), addresses: [addressOf(server)] })
     const { nodeId } = await joinCluster(applicant, {
-      means: { addresses: [], caFiles: [], token },
+      joinConfig: { addresses: [], caFiles: [], token },
       former: undefined,
       key,
       clock: systemClock,

@@ -2,7 +2,7 @@
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { judgeConsulData } from '../../../src/agent/config/consul-data.ts'
+import { checkConsulData } from '../../../src/agent/config/consul-data.ts'
 import { judgeConfig, loadConfig } from '../../../src/agent/config/load.ts'
 
 const key = Buffer.alloc(32, 7)
@@ -199,7 +199,7 @@ t.test('validate says what a client still needs', t => {
 
 t.test('a client may use the data_dir of a Consul agent', t => {
   const dir = t.testdir({ serf: {} })
-  t.match(judgeConsulData(dir, 'client'), /holds data of Consul \(serf\), which are not read: services .* must be registered again/)
+  t.match(checkConsulData(dir, 'client'), /holds data of Consul \(serf\), which are not read: services .* must be registered again/)
   t.end()
 })
 

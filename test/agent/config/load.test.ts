@@ -3,7 +3,7 @@ import { symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import type { AgentSettings } from '../../../src/agent/config/schema.ts'
-import { judgeConsulData } from '../../../src/agent/config/consul-data.ts'
+import { checkConsulData } from '../../../src/agent/config/consul-data.ts'
 import { judgeConfig, loadConfig } from '../../../src/agent/config/load.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
@@ -145,7 +145,7 @@ t.test('the data directory of a Consul is refused by name, unless there is a sto
     used: { raft: {}, store: '' },
     own: { store: '' },
   })
-  const judge = (name: string) => judgeConsulData(join(dir, name))
+  const judge = (name: string) => checkConsulData(join(dir, name))
   t.throws(() => judge('server'), {
     code: 'unsupported',
     message: /server holds data of Consul \(raft, serf\), which isthmus cannot read.*Set another data_dir.*kv import/,
@@ -154,7 +154,7 @@ t.test('the data directory of a Consul is refused by name, unless there is a sto
   t.match(judge('used'), /used holds data of Consul \(raft\), which are not read; the agent uses its own store/)
   t.same(judge('own'), undefined, 'a directory with only an isthmus store causes no warning')
   t.same(judge('missing'), undefined, 'a missing directory causes no warning')
-  t.same(judgeConsulData(undefined), undefined, 'no data directory causes no warning')
+  t.same(checkConsulData(undefined), undefined, 'no data directory causes no warning')
   const flags = { data_dir: join(dir, 'server'), bind_addr: '127.0.0.1', server: true, retry_join: ['10.0.0.2'] }
   t.throws(() => loadConfig({ flags }), /holds data of Consul/)
   t.end()

@@ -2,7 +2,7 @@
 import type { Test } from 'tap'
 import { Connection } from '../../../src/agent/client/link/connection.ts'
 import { IdentityFile, type Identity } from '../../../src/agent/client/link/identity.ts'
-import { join, type Applicant, type JoinMeans } from '../../../src/agent/client/link/joining.ts'
+import { join, type Applicant, type JoinConfig } from '../../../src/agent/client/link/joining.ts'
 import { openResolver, type Resolver } from '../../../src/agent/acl/resolver.ts'
 import { Admission, type AdmissionOptions } from '../../../src/agent/members/admission.ts'
 import { JoinTokens } from '../../../src/agent/members/join-tokens.ts'
@@ -23,7 +23,11 @@ export interface JoinScene extends Scene {
   port: NodePort
   address: { host: string; port: number }
   /** Joins from a host with this data directory; undefined for one of its own. */
-  joins: (node: string, means?: Partial<JoinMeans>, options?: { file?: IdentityFile; applicant?: Partial<Applicant> }) => Promise<Identity>
+  joins: (
+    node: string,
+    joinConfig?: Partial<JoinConfig>,
+    options?: { file?: IdentityFile; applicant?: Partial<Applicant> },
+  ) => Promise<Identity>
   connect: (identity: Identity) => Promise<Connection>
 }
 
@@ -80,10 +84,10 @@ export async function joinScene(
   t.teardown(() => port.close())
   portNumber = port.port
   const address = { host: '127.0.0.1', port: port.port }
-  const joins: JoinScene['joins'] = async (node, means = {}, { file = new IdentityFile(undefined), applicant = {} } = {}) => {
+  const joins: JoinScene['joins'] = async (node, joinConfig = {}, { file = new IdentityFile(undefined), applicant = {} } = {}) => {
     const identity = await join(
       { node, datacenter: undefined, nodeId: '', domain: 'consul', ...applicant },
-      { means: { addresses: [address], caFiles: [], ...means }, former: file.read(), key: await file.key(), clock },
+      { joinConfig: { addresses: [address], caFiles: [], ...joinConfig }, former: file.read(), key: await file.key(), clock },
     )
     file.write(identity)
     return identity

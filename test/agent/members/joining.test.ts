@@ -183,21 +183,21 @@ void t.test('an ACL token with node:write admits the agent of that node, if the 
   const anyNode = 'node_prefix "" { policy = "write" }'
   const resolver = resolverOf({ good: 'node "app-1" { policy = "write" }', any: anyNode, '': anyNode })
   const { joins, members } = await joinScene(t, { resolver, port: { ownCertificate: () => ({ cert: own.certPem, key: own.keyPem }) } })
-  const means = { caFiles: [ca.certPath], aclToken: 'good' }
-  const onlyNames = [await joins('app-1', means), await joins('app-3', { ...means, aclToken: 'any' })].map(
+  const joinConfig = { caFiles: [ca.certPath], aclToken: 'good' }
+  const onlyNames = [await joins('app-1', joinConfig), await joins('app-3', { ...joinConfig, aclToken: 'any' })].map(
     each => members.get(each.nodeId)?.onlyName,
   )
   t.strictSame(onlyNames, ['app-1', ''], 'the name that the node has to keep')
-  await t.rejects(joins('app-2', means), refusal(/Permission denied: .*node:write.*app-2/))
-  await t.rejects(joins('app-2', { ...means, aclToken: 'bad' }), refusal(/ACL not found/))
+  await t.rejects(joins('app-2', joinConfig), refusal(/Permission denied: .*node:write.*app-2/))
+  await t.rejects(joins('app-2', { ...joinConfig, aclToken: 'bad' }), refusal(/ACL not found/))
   own = client
-  await t.rejects(joins('app-1', means), { message: /its certificate is neither for server.dc1.consul nor for 127.0.0.1/ })
+  await t.rejects(joins('app-1', joinConfig), { message: /its certificate is neither for server.dc1.consul nor for 127.0.0.1/ })
   const without = await joinScene(t, { resolver })
-  await t.rejects(without.joins('app-1', means), {
+  await t.rejects(without.joins('app-1', joinConfig), {
     message: /signed by no CA in ca_file; set cert_file and key_file in tls.internal_rpc of the servers/,
   })
   const off = await joinScene(t, { port: { ownCertificate: () => ({ cert: server.certPem, key: server.keyPem }) } })
-  await t.rejects(off.joins('app-1', means), refusal(/ACLs are off in this cluster/))
+  await t.rejects(off.joins('app-1', joinConfig), refusal(/ACLs are off in this cluster/))
 })
 
 void t.test('a copied data directory is noticed while both agents run, and not after a restart', async t => {

@@ -8,7 +8,7 @@ import { connect as connectHttp2, createServer as createHttp2Server } from 'node
 import { connect as connectTls, createServer as createTlsServer, type TLSSocket } from 'node:tls'
 import t, { type Test } from 'tap'
 import { identityOf, type Identity } from '../../../src/agent/client/link/identity.ts'
-import { join, type JoinMeans } from '../../../src/agent/client/link/joining.ts'
+import { join, type JoinConfig } from '../../../src/agent/client/link/joining.ts'
 import { readLimited } from '../../../src/lib/net/read-limited.ts'
 import { createCsr, createKey } from '../../../src/lib/tls/signing-request.ts'
 import { exportedBytes, proofLabels } from '../../../src/wire/join-proofs.ts'
@@ -80,10 +80,15 @@ async function presentMessages(t: Test): Promise<Pick<Recording, 'token' | 'mess
     own,
     [],
   )
-  const says = async (means: Partial<JoinMeans>, identity?: Identity) => {
+  const says = async (joinConfig: Partial<JoinConfig>, identity?: Identity) => {
     heard.length = 0
     const applicant = { node: 'app-1', datacenter: 'dc1', nodeId: '', domain: 'consul' }
-    const options = { means: { addresses: [{ host: '127.0.0.1', port }], caFiles: [], ...means }, former: identity, key: own, clock }
+    const options = {
+      joinConfig: { addresses: [{ host: '127.0.0.1', port }], caFiles: [], ...joinConfig },
+      former: identity,
+      key: own,
+      clock,
+    }
     await t.rejects(join(applicant, options), /no/)
     return [...heard]
   }

@@ -133,7 +133,7 @@ t.test('clusters whose mesh CAs are intermediates', async t => {
     const { JoinToken: token } = (await west.api('POST', '/v1/operator/join-token', {})).json as { JoinToken: string }
     const at = { host: '127.0.0.1', port: west.ports.server }
     const options = {
-      means: { addresses: [at], caFiles: [], token },
+      joinConfig: { addresses: [at], caFiles: [], token },
       former: undefined,
       clock: systemClock,
       key: await new IdentityFile(undefined).key(),

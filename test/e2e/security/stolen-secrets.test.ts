@@ -8,7 +8,7 @@ import t, { type Test } from 'tap'
 import { startAgent } from '../../../src/agent/agent.ts'
 import { Connection } from '../../../src/agent/client/link/connection.ts'
 import { IdentityFile, type Identity } from '../../../src/agent/client/link/identity.ts'
-import { join, type JoinMeans } from '../../../src/agent/client/link/joining.ts'
+import { join, type JoinConfig } from '../../../src/agent/client/link/joining.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { decodeJoinToken } from '../../../src/wire/join-token.ts'
@@ -41,9 +41,13 @@ async function cluster(t: Test, settings: Record<string, unknown>) {
   const ofDb = made['SecretID'] ?? ''
   const first = await token(1)
   const [host = '', port] = decodeJoinToken(first).addresses[0]!.split(':')
-  const admit = async (node: string, means: Partial<JoinMeans>, nodeId = '') => {
+  const admit = async (node: string, joinConfig: Partial<JoinConfig>, nodeId = '') => {
     const applicant = { node, datacenter: undefined, nodeId, domain: 'consul' }
-    const options = { means: { addresses: [{ host, port: Number(port) }], caFiles: [], ...means }, former: undefined, clock: systemClock }
+    const options = {
+      joinConfig: { addresses: [{ host, port: Number(port) }], caFiles: [], ...joinConfig },
+      former: undefined,
+      clock: systemClock,
+    }
     return join(applicant, { ...options, key: await new IdentityFile(undefined).key() })
   }
   const victim = await admit('db-1', { token: first })

@@ -30,7 +30,7 @@ import { serversOf, type ServerAddress, type ServerTrust } from './dial.ts'
 import { identityOf, partitionOfNode, type Identity } from './identity.ts'
 
 /** The addresses and credentials that the operator has configured for joining. */
-export interface JoinMeans {
+export interface JoinConfig {
   /** Servers to try, in this order, before the servers that the join token names. */
   addresses: readonly ServerAddress[]
   /** The text of a join token. */
@@ -91,12 +91,12 @@ export class JoinError extends MeshError {
 /** Tries each join method at each address until a server admits the agent. Throws a JoinError that lists the error of each attempt. */
 export async function join(
   applicant: Applicant,
-  options: { means: JoinMeans; former: Identity | undefined; key: KeyObject; clock: Clock },
+  options: { joinConfig: JoinConfig; former: Identity | undefined; key: KeyObject; clock: Clock },
 ): Promise<Identity> {
-  const { means, former, key, clock } = options
+  const { joinConfig, former, key, clock } = options
   const problems: { what: string; error: unknown }[] = []
-  const partition = partitionFor(applicant, means, former)
-  for (const way of waysOf({ ...applicant, partition }, means, former, key)) {
+  const partition = partitionFor(applicant, joinConfig, former)
+  for (const way of waysOf({ ...applicant, partition }, joinConfig, former, key)) {
     const untried = new Set(way.addresses)
     const failed = (address: ServerAddress, error: unknown) => {
       untried.delete(address)
@@ -110,7 +110,7 @@ export async function join(
         const request = { ...applicant, nodeId: former?.nodeId ?? applicant.nodeId, datacenter, partition }
         const generation = former?.generation ?? 0
         const reply = await ask(server, way, request, { key, clock, generation })
-        const living = reply.servers && { servers: reply.servers, given: givenTo(means) }
+        const living = reply.servers && { servers: reply.servers, given: givenTo(joinConfig) }
         return identityOf(reply, key, unique([...way.addresses, ...(former?.servers ?? []).flatMap(addressOf)]), { generation, living })
       } catch (error) {
         failed(server.address, error)
@@ -119,16 +119,16 @@ export async function join(
       }
     }
   }
-  const token = means.token === undefined ? undefined : readJoinToken(means.token, true)
+  const token = joinConfig.token === undefined ? undefined : readJoinToken(joinConfig.token, true)
   const isRefused = problems.every(({ error }) => messageOf(error).includes('ECONNREFUSED'))
-  throw new JoinError(problems, token && isRefused && means.addresses.length === 0 ? loopbackAdvice(token) : undefined)
+  throw new JoinError(problems, token && isRefused && joinConfig.addresses.length === 0 ? loopbackAdvice(token) : undefined)
 }
 
 /** Returns the partition to join, which is the same for all join methods. */
-function partitionFor({ partition }: Applicant, means: JoinMeans, former: Identity | undefined): string {
+function partitionFor({ partition }: Applicant, joinConfig: JoinConfig, former: Identity | undefined): string {
   if (former) return partitionOfNode(former)
-  if (means.token === undefined) return partition ?? defaultPartition
-  const named = decodeJoinToken(means.token).partition ?? defaultPartition
+  if (joinConfig.token === undefined) return partition ?? defaultPartition
+  const named = decodeJoinToken(joinConfig.token).partition ?? defaultPartition
   if (partition === undefined || partition === named) return named
   throw new MeshError(
     'invalid',
@@ -136,10 +136,10 @@ function partitionFor({ partition }: Applicant, means: JoinMeans, former: Identi
   )
 }
 
-function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, former: Identity | undefined, key: KeyObject): Way[] {
-  const { addresses, encryptKey, caFiles, aclToken } = means
+function waysOf({ datacenter, domain, partition }: Applicant, joinConfig: JoinConfig, former: Identity | undefined, key: KeyObject): Way[] {
+  const { addresses, encryptKey, caFiles, aclToken } = joinConfig
   const ways: Way[] = []
-  const token = means.token === undefined ? undefined : readJoinToken(means.token, former !== undefined)
+  const token = joinConfig.token === undefined ? undefined : readJoinToken(joinConfig.token, former !== undefined)
   const named = (token?.addresses ?? []).flatMap(addressOf)
   const known = [...named, ...(former?.servers ?? []).flatMap(addressOf)]
   if (former) {
@@ -155,7 +155,7 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
     ways.push({
       what: 'its join token',
       addresses: merged(addresses, named),
-      trustAt: () => serversOf(former ? { ...token, roots: [...former.roots, ...newerRoots(means, former)] } : token),
+      trustAt: () => serversOf(former ? { ...token, roots: [...former.roots, ...newerRoots(joinConfig, former)] } : token),
       datacenter: token.datacenter,
       prove: () => ({ kind: 'token', secret: token.secret }),
     })
@@ -177,7 +177,7 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
   }
   if (aclToken && operators)
     ways.push({ ...others, what: 'its ACL token', trustAt: operators, prove: () => ({ kind: 'acl', secret: aclToken }) })
-  if (means.trustsAnyone)
+  if (joinConfig.trustsAnyone)
     ways.push({ ...others, what: 'allow_unauthenticated_clients', trustAt, prove: () => ({ kind: 'none', ...withToken }) })
   if (ways.length > 0) return ways
   throw new MeshError(
@@ -190,7 +190,7 @@ function waysOf({ datacenter, domain, partition }: Applicant, means: JoinMeans, 
  * Returns the CA roots in the join token that this agent has never had. An operator gives a join token with such roots to a host that
  * missed a root rotation.
  */
-export function newerRoots({ token }: Pick<JoinMeans, 'token'>, { roots, formerRoots = [] }: Identity): string[] {
+export function newerRoots({ token }: Pick<JoinConfig, 'token'>, { roots, formerRoots = [] }: Identity): string[] {
   const known = new Set([...formerRoots, ...roots.map(pem => rootsDigest([pem]))])
   const named = token === undefined ? [] : (readJoinToken(token, true)?.roots ?? [])
   return named.filter(pem => !known.has(rootsDigest([pem])))
@@ -277,13 +277,13 @@ function readCa(file: string): string {
 }
 
 /** The servers that a join token names. */
-export function namedBy({ token }: Pick<JoinMeans, 'token'>): ServerAddress[] {
+export function namedBy({ token }: Pick<JoinConfig, 'token'>): ServerAddress[] {
   return token === undefined ? [] : (readJoinToken(token, true)?.addresses ?? []).flatMap(addressOf)
 }
 
 /** Returns the configured server addresses as one string, to detect changes. */
-export function givenTo(means: Pick<JoinMeans, 'addresses' | 'token'>): string {
-  return merged(means.addresses, namedBy(means))
+export function givenTo(joinConfig: Pick<JoinConfig, 'addresses' | 'token'>): string {
+  return merged(joinConfig.addresses, namedBy(joinConfig))
     .map(({ host, port }) => hostPort(host, port))
     .join(' ')
 }

@@ -16,7 +16,7 @@ import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { type Greeting, JoinReply, KnownRoots, nodeApi, type RenewRequest, rootsDigest, rootsWaitMs } from '../../../wire/node-link.ts'
 import type { ServerAddress } from './dial.ts'
 import { IdentityFile, identityOf, partitionOfNode, validityOf, type Identity } from './identity.ts'
-import { addressOf, givenTo, join, JoinError, namedBy, newerRoots, readJoinToken, type Applicant, type JoinMeans } from './joining.ts'
+import { addressOf, givenTo, join, JoinError, namedBy, newerRoots, readJoinToken, type Applicant, type JoinConfig } from './joining.ts'
 import type { SeenServers } from './connection.ts'
 import type { ServerLink } from './server-link.ts'
 
@@ -29,7 +29,7 @@ interface MemberLink extends ServerLink {
 
 export interface MembershipOptions {
   applicant: Applicant
-  means: JoinMeans
+  joinConfig: JoinConfig
   /** Directory of the identity file; undefined for memory only. */
   directory: string | undefined
   /** The longest wait between rounds of attempts to join for the first time. */
@@ -58,7 +58,7 @@ export class Membership implements SeenServers {
   readonly #key: KeyObject
   readonly #backoff: Backoff
   readonly #listeners = new Set<() => void>()
-  #means: JoinMeans
+  #joinConfig: JoinConfig
   #identity: Identity
   #named: readonly ServerAddress[]
   /** The configured server addresses as one string, to detect changes. */
@@ -73,10 +73,10 @@ export class Membership implements SeenServers {
   private constructor(options: MembershipOptions, file: IdentityFile, identity: Identity) {
     this.#options = options
     this.#file = file
-    this.#means = options.means
+    this.#joinConfig = options.joinConfig
     this.#identity = identity
-    this.#named = namedBy(options.means)
-    this.#given = givenTo(options.means)
+    this.#named = namedBy(options.joinConfig)
+    this.#given = givenTo(options.joinConfig)
     this.#key = createPrivateKey(identity.privateKeyPem)
     this.#backoff = new Backoff(renewalRetry, options.random)
     this.#schedule()
@@ -86,7 +86,7 @@ export class Membership implements SeenServers {
   static async open(options: MembershipOptions): Promise<Membership> {
     const file = new IdentityFile(options.directory)
     const former = file.read()
-    if (former) checkCluster(former, options.means.token, file.path)
+    if (former) checkCluster(former, options.joinConfig.token, file.path)
     if (former) checkPartition(former, options, file.path)
     const identity = former ?? (await joinFirst(options, file))
     return new Membership(options, file, identity)
@@ -105,7 +105,7 @@ export class Membership implements SeenServers {
     const { living, servers } = this.#identity
     const isPresent = living?.given === this.#given
     const alive = (living?.servers ?? []).flatMap(addressOf)
-    const kinds = [this.#means.addresses, this.#named, servers.flatMap(addressOf), alive].filter(each => each.length > 0)
+    const kinds = [this.#joinConfig.addresses, this.#named, servers.flatMap(addressOf), alive].filter(each => each.length > 0)
     const all = new Map<string, ServerAddress>()
     if (isPresent) for (const { host, port } of alive) all.set(`${host} ${port}`, { host, port, isOneOfMany: true })
     for (const [at, kind] of kinds.entries()) {
@@ -157,10 +157,10 @@ export class Membership implements SeenServers {
   }
 
   /** Applies new join settings. If the agent has lost its membership, it tries them at once. */
-  reload(means: JoinMeans): void {
-    this.#means = means
-    this.#named = namedBy(means)
-    this.#given = givenTo(means)
+  reload(joinConfig: JoinConfig): void {
+    this.#joinConfig = joinConfig
+    this.#named = namedBy(joinConfig)
+    this.#given = givenTo(joinConfig)
     if (this.#retry !== undefined) void this.#renew()
     void this.#link?.leaveFallback()
   }
@@ -193,7 +193,7 @@ export class Membership implements SeenServers {
       } catch (error) {
         if (signal.aborted) return
         // The connection may fail because the server has a new CA root, which the join token has and this host lacks. Rejoin in that case.
-        if (!link.isUp && newerRoots(this.#means, this.#identity).length > 0) this.refused()
+        if (!link.isUp && newerRoots(this.#joinConfig, this.#identity).length > 0) this.refused()
         await pause(clock, error instanceof MeshError && error.code === 'unsupported' ? rootsWaitMs : renewalRetry.firstMs, signal)
       }
     }
@@ -253,16 +253,16 @@ export class Membership implements SeenServers {
     const { roots, formerRoots = [] } = this.#identity
     const digests = (pems: readonly string[]) => pems.map(pem => rootsDigest([pem]))
     const current = digests(next.roots)
-    return [...new Set([...formerRoots, ...digests([...roots, ...newerRoots(this.#means, this.#identity)])])].filter(
+    return [...new Set([...formerRoots, ...digests([...roots, ...newerRoots(this.#joinConfig, this.#identity)])])].filter(
       each => !current.includes(each),
     )
   }
 
   async #newIdentity(): Promise<Identity> {
     const { applicant, clock } = this.#options
-    const means = this.#means
+    const joinConfig = this.#joinConfig
     const isValid = outOfDate(validityOf(this.#identity), clock.nowMs()) === undefined
-    if (!isValid || this.#isRefused) return join(applicant, { means, former: this.#identity, key: this.#key, clock })
+    if (!isValid || this.#isRefused) return join(applicant, { joinConfig, former: this.#identity, key: this.#key, clock })
     if (!this.#link?.isUp) throw new MeshError('unavailable', 'no server answers')
     const request: RenewRequest = { csr: createCsr(this.#key, 'urn:isthmus:node'), node: applicant.node }
     const answer = await this.#link.call(nodeApi.renew, Buffer.from(JSON.stringify(request)))
@@ -282,13 +282,13 @@ export class Membership implements SeenServers {
 }
 
 async function joinFirst(options: MembershipOptions, file: IdentityFile): Promise<Identity> {
-  const { applicant, means, clock, logger, retryIntervalMs, maxAttempts, signal, random } = options
+  const { applicant, joinConfig, clock, logger, retryIntervalMs, maxAttempts, signal, random } = options
   const key = await file.key()
   const firstMs = maxAttempts === Infinity ? Math.min(1000, retryIntervalMs) : retryIntervalMs
   const backoff = new Backoff({ firstMs, maxMs: retryIntervalMs, jitter: 0.2 }, random)
   for (let tried = 1; ; tried += 1) {
     try {
-      const identity = await join(applicant, { means, former: undefined, key, clock })
+      const identity = await join(applicant, { joinConfig, former: undefined, key, clock })
       file.write(identity)
       const partition = partitionOfNode(identity)
       const facts = { node: applicant.node, id: identity.nodeId, datacenter: identity.datacenter }
@@ -305,9 +305,9 @@ async function joinFirst(options: MembershipOptions, file: IdentityFile): Promis
 }
 
 /** Refuses to start in another partition than the one joined: the host's services were registered there, with that partition's tokens. */
-function checkPartition(identity: Identity, { applicant, means }: MembershipOptions, path: string): void {
+function checkPartition(identity: Identity, { applicant, joinConfig }: MembershipOptions, path: string): void {
   const joined = partitionOfNode(identity)
-  const token = means.token === undefined ? undefined : readJoinToken(means.token, true)
+  const token = joinConfig.token === undefined ? undefined : readJoinToken(joinConfig.token, true)
   const wanted = [applicant.partition, token && (token.partition ?? defaultPartition)]
   const at = wanted.findIndex(each => each !== undefined && each !== joined)
   if (at === -1) return

@@ -47,7 +47,7 @@ export interface ProxySnapshotsOptions {
   /** Whether `acl.down_policy` lets tokens keep their cached permissions while no server is reachable. */
   extendsTokens: boolean
   /** Replaces the default wait of a starting proxy for a connected server. */
-  patience?: typeof patience
+  timeouts?: typeof timeouts
   defaultToken: () => string
   /** Called when a proxy of this host begins a stream whose token a server has accepted. */
   onAccepted?: (proxyId: string, token: string) => Promise<void>
@@ -62,7 +62,7 @@ export interface ProxySnapshotsOptions {
 }
 
 /** How long a starting proxy waits for a server: `keptMs` if a cached snapshot exists, else `firstMs`. */
-const patience = { keptMs: 300, firstMs: 3000 }
+const timeouts = { keptMs: 300, firstMs: 3000 }
 /** Limit of the data buffered for one slow stream. Above it, the stream is closed. */
 const maxUnsentBytes = 16 * 1024 * 1024
 
@@ -196,7 +196,7 @@ export class ProxySnapshots {
     const names = parseNames(response.req.headers[namesHeader]?.toString())
     let release = feed.hold(names)
     response.once('close', () => this.#options.isClosing?.() || release())
-    await feed.settled(this.#options.patience ?? patience, names)
+    await feed.settled(this.#options.timeouts ?? timeouts, names)
     const { snapshot, refusal } = feed
     if (!snapshot) {
       if (refusal) return refuse(response, refusal.status, refusal.text)
@@ -224,7 +224,7 @@ export class ProxySnapshots {
         // List the added names first, because the names at the end are dropped if the limit is exceeded.
         release = feed.hold([...added, ...stream.names])
         releaseFormer()
-        void feed.settled(patience, added).then(() => response.destroyed || reader.sendKey((key = this.#nameChanges.newKey(stream))))
+        void feed.settled(timeouts, added).then(() => response.destroyed || reader.sendKey((key = this.#nameChanges.newKey(stream))))
       },
     }
     let key = this.#nameChanges.newKey(stream)
@@ -294,7 +294,7 @@ export class ProxySnapshots {
     const { resolver, clock, extendsTokens } = this.#options
     if (resolver.mode === 'off') return undefined
     // A server that hangs must not keep the proxy waiting.
-    await Promise.race([resolver.learn?.(token), new Promise<void>(resolve => clock.after(patience.keptMs, resolve))])
+    await Promise.race([resolver.learn?.(token), new Promise<void>(resolve => clock.after(timeouts.keptMs, resolve))])
     const resolved = resolver.resolve(token)
     if (resolver.mode !== 'enforce') return undefined
     if (resolved instanceof MeshError) {

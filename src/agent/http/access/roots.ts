@@ -35,7 +35,7 @@ interface Party {
 }
 
 /** How long to wait for connected parties to confirm the roots. Hosts renew their certificates before they confirm. */
-const patienceMs = 10_000
+const timeoutMs = 10_000
 
 export function partitionsOf(cluster: ServerParts): (ServerParts | PartitionParts)[] {
   return [cluster, ...Array.from(cluster.partitions?.all() ?? [], each => each.parts)]
@@ -129,7 +129,7 @@ export async function reportRoots(
   { withDialled = true } = {},
 ): Promise<AccessReport> {
   const lacking = () => partiesOf(cluster).filter(each => !each.hasRoots && (withDialled || each.dialsUs))
-  const endMs = performance.now() + patienceMs
+  const endMs = performance.now() + timeoutMs
   const proxies = await confirmProxies(cluster, signal, isDrop ? { name: 'ca drop-roots' } : undefined)
   while (lacking().some(each => each.isConnected) && performance.now() < endMs && !signal.aborted) await delay(100)
 

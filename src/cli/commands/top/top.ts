@@ -84,10 +84,10 @@ async function showLive(call: AgentCall<Flags>, output: WriteStream, everyMs: nu
   const screen = new TopScreen(summary, { output, input, sort: call.flags.sort, hasColors: !env['NO_COLOR'], onQuit })
   try {
     while (await delay(everyMs, true, { signal }).catch(() => false)) {
-      const patience = abortAfter(signal, answerMs)
-      await ask(call.client, query, patience).then(
+      const deadline = abortAfter(signal, answerMs)
+      await ask(call.client, query, deadline).then(
         answer => screen.show(answer.summary),
-        (error: unknown) => signal.aborted || screen.fail(patience.aborted ? `${call.client.address} does not answer.` : messageOf(error)),
+        (error: unknown) => signal.aborted || screen.fail(deadline.aborted ? `${call.client.address} does not answer.` : messageOf(error)),
       )
     }
   } finally {

@@ -16,14 +16,18 @@ import { holdTimers } from '../../../support/timers.ts'
 
 const hourMs = 3_600_000
 
-const meansOf = async ({ address, tokens }: JoinScene) => ({ addresses: [address], caFiles: [], token: (await tokens.create({})).text })
+const joinConfigOf = async ({ address, tokens }: JoinScene) => ({
+  addresses: [address],
+  caFiles: [],
+  token: (await tokens.create({})).text,
+})
 
 /** One clock for the CA and the agent. The TLS connections go by the real time. */
 async function member(t: Test, scene: JoinScene, options: Partial<MembershipOptions> = {}) {
   const { clock, address, tokens } = scene
   const membership = await Membership.open({
     applicant: { node: 'app-1', datacenter: undefined, nodeId: '', domain: 'consul' },
-    means: { addresses: [address], caFiles: [], token: (await tokens.create({ uses: 2 })).text },
+    joinConfig: { addresses: [address], caFiles: [], token: (await tokens.create({ uses: 2 })).text },
     directory: pathTo(temporaryDirectory('ca'), 'client'),
     retryIntervalMs: 30_000,
     maxAttempts: Infinity,
@@ -80,7 +84,7 @@ void t.test('an agent that was away for weeks goes on as the same node, without 
   membership.close()
   connection.close()
   scene.clock.setWallClock(scene.clock.nowMs() + 500 * hourMs)
-  const again = await member(t, scene, { directory, means: { addresses: [scene.address], caFiles: [] } })
+  const again = await member(t, scene, { directory, joinConfig: { addresses: [scene.address], caFiles: [] } })
   await scene.clock.advance(1)
   await eventually(() => validityOf(again.membership.identity).validBeforeMs > scene.clock.nowMs())
   t.equal(again.membership.identity.nodeId, nodeId)
@@ -105,7 +109,7 @@ void t.test('an agent whose node was removed joins again, if its token still cou
 void t.test('an agent that is refused uses a new token at once, and its connection goes on with the new certificate', async t => {
   const scene = await joinScene(t)
   const directory = pathTo(temporaryDirectory('ca'), 'client')
-  const { membership, connection } = await member(t, scene, { directory, means: await meansOf(scene) })
+  const { membership, connection } = await member(t, scene, { directory, joinConfig: await joinConfigOf(scene) })
   const { nodeId } = membership.identity
   membership.close()
   connection.close()
@@ -120,7 +124,7 @@ void t.test('an agent that is refused uses a new token at once, and its connecti
   }
   // No later renewal or retry helps.
   holdTimers(t, 5000)
-  const again = await member(t, scene, { directory, means: await meansOf(scene) })
+  const again = await member(t, scene, { directory, joinConfig: await joinConfigOf(scene) })
   await eventually(async () => {
     const answer = await again.connection.call('/who', Buffer.alloc(0)).catch(() => undefined)
     return answer?.toString() === again.membership.identity.nodeId
@@ -131,10 +135,10 @@ void t.test('an agent that is refused uses a new token at once, and its connecti
 void t.test('the addresses of the configuration come first, then those of a new token, then those that the host remembers', async t => {
   const scene = await joinScene(t)
   const directory = pathTo(temporaryDirectory('ca'), 'client')
-  await member(t, scene, { directory, means: await meansOf(scene) })
+  await member(t, scene, { directory, joinConfig: await joinConfigOf(scene) })
   const { text } = await scene.tokens.create({})
   const token = encodeJoinToken({ ...decodeJoinToken(text), addresses: ['127.0.0.1:1'] })
-  const { membership } = await member(t, scene, { directory, means: { addresses: [], caFiles: [], token } })
+  const { membership } = await member(t, scene, { directory, joinConfig: { addresses: [], caFiles: [], token } })
   const remembered = { ...scene.address, isFallback: true }
   t.strictSame(membership.addresses, [{ host: '127.0.0.1', port: 1 }, remembered])
   const given = { host: '127.0.0.1', port: 2 }
@@ -145,8 +149,8 @@ void t.test('the addresses of the configuration come first, then those of a new 
 void t.test('an agent that was removed and has no valid token joins with one that a reload brings', async t => {
   const scene = await joinScene(t)
   const used = await scene.tokens.create({})
-  const means = { addresses: [scene.address], caFiles: [], token: used.text }
-  const { membership, connection } = await member(t, scene, { means })
+  const joinConfig = { addresses: [scene.address], caFiles: [], token: used.text }
+  const { membership, connection } = await member(t, scene, { joinConfig })
   const former = membership.identity
   const { revision } = await scene.store.txn({ ops: [{ op: 'delete', key: keys.member(former.nodeId) }] })
   await scene.tables.reached(revision)
@@ -158,7 +162,7 @@ void t.test('an agent that was removed and has no valid token joins with one tha
   t.equal(membership.identity, former)
   const { text } = await scene.tokens.create({})
   await eventually(() => {
-    membership.reload({ ...means, token: text })
+    membership.reload({ ...joinConfig, token: text })
     return membership.identity !== former
   })
   t.equal(scene.members.get(membership.identity.nodeId)?.name, 'app-1')
@@ -185,13 +189,13 @@ void t.test('an agent without an identity tries again until a server answers, bu
   t.equal(calls, 3, 'the third attempt has joined')
   const { text, token } = await tokens.create({})
   await tokens.revoke(token.id)
-  await t.rejects(member(t, scene, { means: { addresses: [address], caFiles: [], token: text } }), {
+  await t.rejects(member(t, scene, { joinConfig: { addresses: [address], caFiles: [], token: text } }), {
     code: 'permission-denied',
     isFinal: true,
   })
   const busy = member(t, scene, {
     maxAttempts: 1,
-    means: { addresses: [{ host: '127.0.0.1', port: 1 }], caFiles: [], trustsAnyone: true },
+    joinConfig: { addresses: [{ host: '127.0.0.1', port: 1 }], caFiles: [], trustsAnyone: true },
   })
   await t.rejects(busy, { isFinal: false, message: /127.0.0.1:1 .*ECONNREFUSED/ })
 })
@@ -199,10 +203,10 @@ void t.test('an agent without an identity tries again until a server answers, bu
 void t.test('a join token that cannot be read stops an agent only before it has joined', async t => {
   const scene = await joinScene(t)
   const directory = pathTo(temporaryDirectory('ca'), 'client')
-  const means = { addresses: [scene.address], caFiles: [], token: '' }
-  await t.rejects(member(t, scene, { directory, means }), { code: 'invalid', message: 'the join token cannot be used: it is empty' })
+  const joinConfig = { addresses: [scene.address], caFiles: [], token: '' }
+  await t.rejects(member(t, scene, { directory, joinConfig }), { code: 'invalid', message: 'the join token cannot be used: it is empty' })
   const { membership } = await member(t, scene, { directory })
-  t.equal((await member(t, scene, { directory, means })).membership.identity.nodeId, membership.identity.nodeId)
+  t.equal((await member(t, scene, { directory, joinConfig })).membership.identity.nodeId, membership.identity.nodeId)
 })
 
 void t.test('a token of another cluster does not move a node', async t => {
@@ -228,7 +232,7 @@ void t.test('an agent that knows only servers which are gone finds the new ones 
   await eventually(() => connection.isUp)
   t.match(connection.server, scene.address)
   membership.greeted({ generation: 0, servers: ['127.0.0.1:3'] }, scene.address)
-  const again = await member(t, scene, { directory, means: { addresses: [{ host: '127.0.0.1', port: 4 }], caFiles: [] } })
+  const again = await member(t, scene, { directory, joinConfig: { addresses: [{ host: '127.0.0.1', port: 4 }], caFiles: [] } })
   t.match(
     again.membership.addresses.map(({ port, isFallback = false }) => [port, isFallback]),
     [

@@ -33,8 +33,8 @@ export async function confirmSettings(call: Call) {
   const hasConfirmed = (key: string) => statesOf(key).length > 0 && statesOf(key).every(each => each === 'confirmed')
   let files = await read()
   const awaited = () => files.unreported.filter(each => hasConfirmed(each.key))
-  const patienceMs = () => (awaited().length > 0 ? confirmationLimits.longestMs : files.problems.length > 0 ? rereadMs : 0)
-  while (performance.now() - beganMs < patienceMs() && !call.signal.aborted) files = await delay(pollMs).then(read)
+  const timeoutMs = () => (awaited().length > 0 ? confirmationLimits.longestMs : files.problems.length > 0 ? rereadMs : 0)
+  while (performance.now() - beganMs < timeoutMs() && !call.signal.aborted) files = await delay(pollMs).then(read)
   const silent = awaited().map(({ node }): Unconfirmed => ({
     Text: `the mesh gateway on ${node} has not reported whether it can use the certificate files.`,
     Advice: 'Read its log, or repeat the command.',

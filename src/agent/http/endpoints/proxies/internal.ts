@@ -158,7 +158,7 @@ async function snapshot(call: Call): Promise<RawReply> {
     headers: { 'Content-Type': 'application/x-ndjson', 'Cache-Control': 'no-store' },
     start(response) {
       const view = viewOf(call)
-      let judged = view()
+      let authorized = view()
       const expose = isOwn ? localAgent?.followExposure(proxyId) : undefined
       const deltas = call.header(deltasHeader) === undefined ? undefined : new DeltaWriter()
       const capabilities = capabilitiesOf(name => call.header(name))
@@ -168,8 +168,8 @@ async function snapshot(call: Call): Promise<RawReply> {
       // Reauthorize before sending: the change that revokes the token may wake the snapshot stream first. The proxy would then keep the
       // empty plan of a token that may read nothing.
       const send = (lines: SnapshotLine[]) => {
-        if (view() !== judged && !isStillAllowed(call)) return void response.destroy()
-        judged = view()
+        if (view() !== authorized && !isStillAllowed(call)) return void response.destroy()
+        authorized = view()
         writeLines(
           response,
           deltas ? lines.map(line => deltas.shorten(line)) : lines,

@@ -264,8 +264,8 @@ t.test("a namespace's objects redirect only calls to its own ClusterIPs, and ope
 t.test('a Service of another partition leads to its exported name, and to no further port', async t => {
   const { addPod, addService, leads, parts, setLabel, write } = await start(t, 'enforce', { partitions: { staging: 'staging' } })
   setLabel('enforce', 'staging')
-  await eventually(() => parts.partitions!.get('staging') !== undefined)
-  const staging = parts.partitions!.get('staging')! as typeof parts
+  await eventually(() => parts.partitions.get('staging') !== undefined)
+  const staging = parts.partitions.get('staging')! as typeof parts
   const pod = addPod('staging', 'api')
   pod.setReady(true)
   const address = addService('staging', 'api', { ports: twoPorts })

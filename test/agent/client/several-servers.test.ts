@@ -92,8 +92,8 @@ t.test('a host whose answer was lost asks another server, which knows that it wa
 
 t.test('a host of a partition goes on at another server when its own ends', async t => {
   const { servers } = await start(t, ['one', 'two'], { lateMs: 20 })
-  await servers[0]!.parts.partitions!.records.create('a', '')
-  const ofA = ({ parts }: OneOfSeveral) => parts.partitions!.get('a')
+  await servers[0]!.parts.partitions.records.create('a', '')
+  const ofA = ({ parts }: OneOfSeveral) => parts.partitions.get('a')
   await eventually(() => servers.every(ofA))
   const agent = await join(t, (await ofA(servers[0]!)!.nodes.joinTokens.create({})).text)
   const [gone, other] = (addressOf(servers[0]!) === agent.server() ? servers : servers.toReversed()) as [OneOfSeveral, OneOfSeveral]

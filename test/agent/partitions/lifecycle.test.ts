@@ -38,7 +38,7 @@ t.test('a full partition says what is in it; deleted, it leaves nothing to a new
     status: 409,
     text: 'is not empty (nodes: 2, service instances: 7, keys: 1, sessions: 1, config entries: 4, prepared queries: 1, peerings: 2, tokens: 2, policies: 1, roles: 1, join tokens: 1)',
   })
-  const { kv } = parts.partitions!.get('team-a')!
+  const { kv } = parts.partitions.get('team-a')!
   const { index } = await team.ask('kv/a/x')
   const waiting = team.ask(`kv/a/x?index=${index}&wait=30s`)
   await must(admin('DELETE partition/team-a?force'))

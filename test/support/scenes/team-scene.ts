@@ -52,7 +52,7 @@ export async function teamScene() {
           Services: Object.entries(rows).map(([Name, Partition]) => ({ Name, Consumers: [{ Partition }] })),
         }),
       get snapshots() {
-        return agent.parts.partitions!.get(partition)!.snapshots
+        return agent.parts.partitions.get(partition)!.snapshots
       },
       /** Its app answers with `NAME of PARTITION`. */
       async service(name: string, Upstreams: object[] = []) {

@@ -18,7 +18,7 @@ type HttpRule = NonNullable<Encoded<'http-route'>['Rules']>[number]
 /** The entries in which config-entry-json.ts writes null for a missing list. */
 interface WithNulls {
   'service-router': OrNull<Encoded<'service-router'>, 'Routes'>
-  'http-route': Omit<Encoded<'http-route'>, 'Rules'> & { Rules?: OrNull<HttpRule, 'Matches' | 'Services'>[] }
+  'http-route': Omit<Encoded<'http-route'>, 'Rules'> & { Rules: OrNull<HttpRule, 'Matches' | 'Services'>[] | null }
 }
 
 export type EntryJson<Kind extends ConfigEntryKind = ConfigEntryKind> = Kind extends keyof WithNulls ? WithNulls[Kind] : Encoded<Kind>

@@ -112,8 +112,7 @@ async function agentWarnings(client: AgentClient): Promise<Result[]> {
 
 /** Printed as ok, because isthmus avoids the crash, and a warning would fail `--strict`. */
 async function checkNode(client: AgentClient): Promise<Result[]> {
-  type Self = { Stats?: { runtime?: { version?: string } } } | undefined
-  const self = await client.json<Self>('GET', '/v1/agent/self').catch(() => undefined)
+  const self = await client.json('GET', '/v1/agent/self').catch(() => undefined)
   const versions = { 'the agent': self?.Stats?.runtime?.version?.replace('node ', '') ?? '', 'this command': process.version }
   const [who, version] = Object.entries(versions).find(([, each]) => crashesOnCurves(each)) ?? []
   if (who === undefined) return []

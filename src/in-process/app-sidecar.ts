@@ -18,7 +18,7 @@ import type { Caller } from './running-mesh.ts'
 import { reaches, type UpstreamPorts } from './upstream-ports.ts'
 
 /** A warning is logged if the app is not listening this long after the sidecar got its first plan. */
-const patienceMs = 10_000
+const warningDelayMs = 10_000
 
 export class AppSidecar extends Sidecar implements UpstreamPorts {
   /** Resolves when the app can call its upstreams. */
@@ -111,7 +111,7 @@ export class AppSidecar extends Sidecar implements UpstreamPorts {
       plan.self,
     )
     this.#findApp()
-    if (!this.#hadPlan) setTimeout(() => this.#warnIfAppIsAbsent(), patienceMs).unref()
+    if (!this.#hadPlan) setTimeout(() => this.#warnIfAppIsAbsent(), warningDelayMs).unref()
     this.#hadPlan = true
     if (identity !== undefined) this.#nowCanCall()
   }

@@ -28,7 +28,7 @@ import { InternalClient } from '../api-client/internal-client.ts'
 import { Recorder } from './telemetry/recorder.ts'
 
 /** How long `ready()` waits for an agent that does not respond. */
-const agentPatienceMs = 3000
+const agentTimeoutMs = 3000
 const pollMs = 25
 
 export interface ProxyOptions {
@@ -384,7 +384,7 @@ export abstract class ProxyBase implements RunningProxy {
     const failures = [this.control.permanentError, ...this.sockets.failures, this.#planError]
     const found = failures.find(failure => failure !== undefined && failure.beganMs >= sinceMs)
     if (found) return found.error
-    return performance.now() - sinceMs < agentPatienceMs ? undefined : (this.control.pendingError ?? this.#planError?.error)
+    return performance.now() - sinceMs < agentTimeoutMs ? undefined : (this.control.pendingError ?? this.#planError?.error)
   }
 
   async #becomeReady(): Promise<void> {

@@ -11,7 +11,7 @@ import { nodeId, parseSpiffeId, serverId, serviceId, trustDomainOf } from '../..
 import { peeringServerName } from '../../mesh/names/sni.ts'
 import type { CaRoot, Reading, Tables } from '../catalog/tables/tables.ts'
 import type { Store } from '../store/store.ts'
-import { isSupplied, readLedger, readState, type CaState } from './ca-records.ts'
+import { isSupplied, readIssuance, readState, type CaState } from './ca-records.ts'
 import { leafCertificate, newPrivateKey, privateKeyPem, serialText, type Signer, type Validity } from './certificate.ts'
 import type { CaCondition } from './condition.ts'
 import type { CaConfiguration } from './configuration.ts'
@@ -215,7 +215,7 @@ export class CertificateAuthority {
 
   /** Returns when the last leaf certificate signed so far expires, even if the leaf TTL has been lowered since. */
   async leavesUntilMs(): Promise<number> {
-    return Math.max(this.nextValidity.notAfterMs, (await readLedger(this.#store)).ledger.leavesUntilMs ?? 0)
+    return Math.max(this.nextValidity.notAfterMs, (await readIssuance(this.#store)).issuance.leavesUntilMs ?? 0)
   }
 
   /** Revokes the leaves issued so far that have one of `marks`, or without `marks` all those of a partition. */
@@ -231,7 +231,7 @@ export class CertificateAuthority {
 
   /** True while leaves that an earlier release has signed may be valid. They have no marks. */
   async hasUnmarkedLeaves(): Promise<boolean> {
-    return ((await readLedger(this.#store)).ledger.unmarkedUntilMs ?? Infinity) > this.#clock.nowMs()
+    return ((await readIssuance(this.#store)).issuance.unmarkedUntilMs ?? Infinity) > this.#clock.nowMs()
   }
 
   /** Returns the leaf of a service with its key, from the cache until it is due for renewal. The service need not exist. */

@@ -55,7 +55,7 @@ export async function readState(store: Store): Promise<CaState> {
 }
 
 /** The record `ca/ledger`. */
-export interface Ledger {
+export interface Issuance {
   lastSerial: number
   /** By root id: when the last certificate signed by the root expires, in ms since the epoch. */
   neededUntilMs: Record<string, number>
@@ -83,11 +83,11 @@ export async function readKey(store: Store, rootId: string): Promise<KeyObject |
   return entry && readPrivateKey(Buffer.from(entry.value).toString())
 }
 
-export async function readLedger(store: Store): Promise<{ ledger: Ledger; modRevision: number }> {
-  const entry = await store.get(keys.caLedger())
+export async function readIssuance(store: Store): Promise<{ issuance: Issuance; modRevision: number }> {
+  const entry = await store.get(keys.caIssuance())
   return entry
-    ? { ledger: parse(entry) as Ledger, modRevision: entry.modRevision }
-    : { ledger: { lastSerial: 0, neededUntilMs: {} }, modRevision: 0 }
+    ? { issuance: parse(entry) as Issuance, modRevision: entry.modRevision }
+    : { issuance: { lastSerial: 0, neededUntilMs: {} }, modRevision: 0 }
 }
 
 interface SerialRequest {
@@ -132,17 +132,17 @@ export class SerialNumbers {
 
   async #takeMany(requests: SerialRequest[]): Promise<{ first: number; revision: number }> {
     for (let attempt = 0; attempt < attempts; attempt++) {
-      const { ledger, modRevision } = await readLedger(this.#store)
-      const neededUntilMs = { ...ledger.neededUntilMs }
+      const { issuance, modRevision } = await readIssuance(this.#store)
+      const neededUntilMs = { ...issuance.neededUntilMs }
       for (const { rootId, endsMs } of requests) {
         if (rootId !== undefined) neededUntilMs[rootId] = Math.max(neededUntilMs[rootId] ?? 0, endsMs)
       }
       const leavesUntilMs =
-        requests.reduce((last, each) => Math.max(last, each.isLeaf ? each.endsMs : 0), ledger.leavesUntilMs ?? 0) || undefined
-      const unmarkedUntilMs = ledger.unmarkedUntilMs ?? ledger.leavesUntilMs ?? Math.max(0, ...Object.values(ledger.neededUntilMs))
-      const next: Ledger = { lastSerial: ledger.lastSerial + requests.length, neededUntilMs, leavesUntilMs, unmarkedUntilMs }
-      const { ok, revision } = await this.#store.txn({ compare: [{ key: keys.caLedger(), modRevision }], ops: [putLedger(next)] })
-      if (ok) return { first: ledger.lastSerial + 1, revision }
+        requests.reduce((last, each) => Math.max(last, each.isLeaf ? each.endsMs : 0), issuance.leavesUntilMs ?? 0) || undefined
+      const unmarkedUntilMs = issuance.unmarkedUntilMs ?? issuance.leavesUntilMs ?? Math.max(0, ...Object.values(issuance.neededUntilMs))
+      const next: Issuance = { lastSerial: issuance.lastSerial + requests.length, neededUntilMs, leavesUntilMs, unmarkedUntilMs }
+      const { ok, revision } = await this.#store.txn({ compare: [{ key: keys.caIssuance(), modRevision }], ops: [putIssuance(next)] })
+      if (ok) return { first: issuance.lastSerial + 1, revision }
     }
     throw new MeshError('unavailable', 'the CA could not allocate a serial number because of contention between servers; try again')
   }
@@ -165,7 +165,7 @@ export const putKey = (rootId: string, key: KeyObject): Op => ({
 export const deleteRoot = ({ id }: CaRoot): Op[] => [keys.caRoot(id), keys.caKey(id)].map(key => ({ op: 'delete', key }))
 export const putCredentials = (credentials: CaState['credentials']): Op =>
   Object.keys(credentials).length > 0 ? put(keys.caCredentials(), credentials) : { op: 'delete', key: keys.caCredentials() }
-export const putLedger = (ledger: Ledger): Op => put(keys.caLedger(), ledger)
+export const putIssuance = (issuance: Issuance): Op => put(keys.caIssuance(), issuance)
 
 function put(key: string, value: unknown): Op {
   return { op: 'put', key, value: Buffer.from(JSON.stringify(value)) }

@@ -9,7 +9,7 @@ import {
   configurationWith,
   putConfiguration,
   putKey,
-  putLedger,
+  putIssuance,
   putRoot,
   readConfigurationRecord,
   readKey,
@@ -75,7 +75,7 @@ async function createCluster(options: FirstRootOptions): Promise<{ revision: num
     compare: [{ key: keys.caConfiguration(), modRevision: 0 }],
     ops: [
       putConfiguration(configurationWith({ ...given.configuration, clusterId }, own && root)),
-      putLedger({ lastSerial: 1, neededUntilMs: {} }),
+      putIssuance({ lastSerial: 1, neededUntilMs: {} }),
       putKey(root.id, key),
       putRoot(root),
     ],

@@ -346,7 +346,7 @@ export class RootKeeper {
     }
     this.#watch = store.watch('ca/', revision, {
       onBatch: batch => {
-        if (batch.events.some(event => event.key !== keys.caLedger())) reload()
+        if (batch.events.some(event => event.key !== keys.caIssuance())) reload()
       },
       onCompacted: compacted => {
         reload()

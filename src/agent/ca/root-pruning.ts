@@ -5,7 +5,7 @@ import { actingAs } from '../lib/actor.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Store } from '../store/store.ts'
 import { PeriodicTask } from '../lib/periodic-task.ts'
-import { deleteRoot, putLedger, readLedger, readRoots } from './ca-records.ts'
+import { deleteRoot, putIssuance, readIssuance, readRoots } from './ca-records.ts'
 
 const everyMs = 3_600_000
 /** A root is kept this long after its last leaf expired, for hosts whose clock is behind. */
@@ -28,22 +28,22 @@ export function pruneRoots({ store, leaderStore, isLeading, leafTtlMs, clock, lo
    */
   let seenMs = new Map<string, number>()
   const prune = async () => {
-    const { ledger, modRevision } = await readLedger(store)
+    const { issuance, modRevision } = await readIssuance(store)
     const former = (await readRoots(store)).filter(root => !root.active && !root.isStaged)
     seenMs = new Map(former.map(({ id }) => [id, seenMs.get(id) ?? clock.monotonicMs()]))
     const ended = former.filter(
       ({ id }) =>
-        (ledger.neededUntilMs[id] ?? 0) + slackMs < clock.nowMs() &&
+        (issuance.neededUntilMs[id] ?? 0) + slackMs < clock.nowMs() &&
         seenMs.get(id)! + Math.min(leafTtlMs(), longestProofMs) <= clock.monotonicMs(),
     )
     if (ended.length === 0 || !isLeading()) return
-    const neededUntilMs = Object.fromEntries(Object.entries(ledger.neededUntilMs).filter(([id]) => !ended.some(root => root.id === id)))
+    const neededUntilMs = Object.fromEntries(Object.entries(issuance.neededUntilMs).filter(([id]) => !ended.some(root => root.id === id)))
     // The comparisons fail if a server has signed a leaf in the meantime, or the operator has returned to one of these roots.
     const compare = [
-      { key: keys.caLedger(), modRevision },
+      { key: keys.caIssuance(), modRevision },
       ...ended.map(root => ({ key: keys.caRoot(root.id), modRevision: root.modifyIndex })),
     ]
-    const ops = [...ended.flatMap(deleteRoot), putLedger({ ...ledger, neededUntilMs })]
+    const ops = [...ended.flatMap(deleteRoot), putIssuance({ ...issuance, neededUntilMs })]
     await actingAs({ operation: 'ca-root expiry' }, () => leaderStore.txn({ compare, ops }))
   }
   const failure = { level: 'error', message: 'removing expired CA roots failed; retrying in an hour' } as const

@@ -99,7 +99,7 @@ export const keys = {
   /** -> CaRoot (public part). */
   caRoot: (id: string) => `ca/root/${part(id)}`,
   /** -> the last serial number that the CA has issued, and for each root the time until which it is needed. */
-  caLedger: () => 'ca/ledger',
+  caIssuance: () => 'ca/ledger',
   /** -> CertificateRevocation. */
   revoked: (position: number | '') => `revoked/${position}`,
   /** -> the CA's private key. Never read by an API. */

@@ -7,7 +7,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 type Config = Readonly<Record<string, unknown>> | undefined
 
 /** How long to wait for a server. After that the last known `Config` is used, so that local services can be read during an outage. */
-const patienceMs = 1000
+const timeoutMs = 1000
 
 export function centralConfigOf(
   request: (path: string, headers: Record<string, string>) => ClientRequest,
@@ -20,10 +20,10 @@ export function centralConfigOf(
   }
   return async token => {
     const sent = request('/v1/config/proxy-defaults/global', token === '' ? {} : { 'x-consul-token': token })
-    const patience = new AbortController()
-    const giveUp = delay(patienceMs, undefined, { signal: patience.signal }).then(() => sent.destroy())
+    const answered = new AbortController()
+    const giveUp = delay(timeoutMs, undefined, { signal: answered.signal }).then(() => sent.destroy())
     await Promise.race([ask(sent), giveUp]).catch(() => {})
-    patience.abort()
+    answered.abort()
     return known
   }
 }

@@ -77,7 +77,7 @@ export async function startDnsListener(options: DnsListenerOptions): Promise<Dns
   return {
     port,
     reload(config) {
-      const { recursors, patienceMs: drainMs } = answerer
+      const { recursors, drainMs } = answerer
       answerer = createAnswerer(options, { ...options.config, ...config })
       // Keep the previous recursors open until their in-flight queries have timed out.
       draining.add(recursors)
@@ -99,7 +99,7 @@ function createAnswerer({ responders, clock = systemClock, random = Math.random 
   const { recursors: addresses, dnsConfig } = config
   const timeoutMs = dnsConfig.recursorTimeoutMs
   const recursors = new Recursors({ addresses, strategy: dnsConfig.recursorStrategy, timeoutMs, clock, random })
-  return { responder: responders(config, recursors), recursors, patienceMs: timeoutMs * Math.max(1, addresses.length) }
+  return { responder: responders(config, recursors), recursors, drainMs: timeoutMs * Math.max(1, addresses.length) }
 }
 
 async function bindBoth(

@@ -80,8 +80,8 @@ export class Tunnel extends Duplex {
    */
   #leave(): void {
     const stream = this.#stream
-    const patience = setTimeout(() => stream.destroy(), leaveMs).unref()
-    stream.once('close', () => clearTimeout(patience))
+    const closeTimer = setTimeout(() => stream.destroy(), leaveMs).unref()
+    stream.once('close', () => clearTimeout(closeTimer))
     stream.removeAllListeners('data').resume()
     stream.end()
   }

@@ -6,8 +6,8 @@
 import type { Clock, Timer } from '../../lib/clock.ts'
 
 const stepMs = 1000
-/** More than `connections` new connections within `steps` steps are a burst, which multiplies the timeout by `patience`. */
-const rush = { connections: 20, steps: 10, patience: 6 } as const
+/** More than `connections` new connections within `steps` steps are a burst, which multiplies the timeout by `timeoutFactor`. */
+const rush = { connections: 20, steps: 10, timeoutFactor: 6 } as const
 /** Number of steps for which `expectRush` extends the timeout. */
 const foreseenSteps = 30
 
@@ -60,7 +60,7 @@ export class IdleTimeout<Connection> {
       this.#patientSteps = Math.max(0, this.#patientSteps - 1)
       const isRush = this.#patientSteps > 0 || this.#opened.reduce((sum, each) => sum + each, 0) > rush.connections
       this.#opened = [0, ...this.#opened.slice(0, rush.steps - 1)]
-      const maxMs = isRush ? this.#maxMs * rush.patience : this.#maxMs
+      const maxMs = isRush ? this.#maxMs * rush.timeoutFactor : this.#maxMs
       for (const [connection, before] of this.#silentMs) {
         const ms = (this.#probes.get(connection)?.() ? 0 : before) + stepMs
         this.#silentMs.set(connection, ms)

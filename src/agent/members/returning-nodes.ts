@@ -7,7 +7,7 @@ import type { X509Certificate } from 'node:crypto'
 import type { Clock } from '../../lib/clock.ts'
 import type { Logger } from '../../lib/log.ts'
 import { actingAs } from '../lib/actor.ts'
-import { readLedger } from '../ca/ca-records.ts'
+import { readIssuance } from '../ca/ca-records.ts'
 import { putRecord, unchanged } from '../catalog/commit.ts'
 import { readGeneration } from '../catalog/generation.ts'
 import { keys } from '../catalog/keys.ts'
@@ -71,8 +71,8 @@ export class ReturningNodes {
 
 /** Returns the writes that record the removal of a node, and delete old records of removals whose certificates have expired. */
 export async function removalOps(store: Store, id: string, nowMs: number): Promise<Op[]> {
-  const [{ ledger }, { entries }] = await Promise.all([readLedger(store), store.list(keys.removedNode(''))])
-  const untilMs = Math.max(nowMs, ...Object.values(ledger.neededUntilMs))
+  const [{ issuance }, { entries }] = await Promise.all([readIssuance(store), store.list(keys.removedNode(''))])
+  const untilMs = Math.max(nowMs, ...Object.values(issuance.neededUntilMs))
   const isOver = (value: Uint8Array) => (JSON.parse(Buffer.from(value).toString()) as { untilMs: number }).untilMs < nowMs
   const old = entries.toSorted((a, b) => b.modRevision - a.modRevision).slice(maxSpared)
   const over = old.filter(({ key, value }) => key !== keys.removedNode(id) && isOver(value)).slice(0, 100)

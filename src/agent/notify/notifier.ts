@@ -5,11 +5,12 @@
 import type { Clock } from '../../lib/clock.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { inTime, pause } from '../../lib/time/abort.ts'
+import { inTime } from '../../lib/time/abort.ts'
 import type { Problem } from '../../mesh/records/traffic-summary.ts'
 import type { Hook, HookFailure, ProblemReading, Subject } from '../../wire/notified-problems.ts'
 import { putRecord } from '../catalog/commit.ts'
 import { keys } from '../catalog/keys.ts'
+import { PeriodicTask } from '../lib/periodic-task.ts'
 import { batches } from '../store/batches.ts'
 import { parseRecord } from '../store/large-records.ts'
 import type { Op, Store } from '../store/store.ts'
@@ -38,7 +39,7 @@ export class Notifier {
   readonly #options: NotifierOptions
   readonly #closed = new AbortController()
   readonly #failures = new Map<Hook, string>()
-  readonly #running: Promise<void> | undefined
+  readonly #polling: PeriodicTask | undefined
   #changes = new ProblemChanges()
   #isRestored = false
   /** The message that the receiver has not accepted yet, and the writes that record it. A test message has none. */
@@ -48,7 +49,9 @@ export class Notifier {
 
   constructor(options: NotifierOptions) {
     this.#options = options
-    if (options.config.notifyUrlFile ?? options.config.heartbeatUrlFile) this.#running = this.#run()
+    const { config, clock, logger } = options
+    if (config.notifyUrlFile ?? config.heartbeatUrlFile)
+      this.#polling = new PeriodicTask({ everyMs: pollMs, firstMs: firstPollMs, clock, logger }, () => this.#poll())
   }
 
   get failures(): HookFailure[] {
@@ -58,7 +61,7 @@ export class Notifier {
   /** Sends a test message and a heartbeat, and returns why they or the problems are not delivered. A failed test message is retried. */
   async test(): Promise<HookFailure[]> {
     const { config, clock } = this.#options
-    if (!this.#running)
+    if (!this.#polling)
       throw new MeshError('bad-request', 'This agent has no webhook. Set one with "isthmus up --notify", or notify_url_file.')
     if (config.notifyUrlFile) {
       const message = notification(config, clock.nowMs())
@@ -75,17 +78,7 @@ export class Notifier {
 
   async close(): Promise<void> {
     this.#closed.abort()
-    await this.#running
-  }
-
-  async #run(): Promise<void> {
-    const { clock, logger } = this.#options
-    for (let delayMs = firstPollMs; ; delayMs = pollMs) {
-      await pause(clock, delayMs, this.#closed.signal)
-      if (this.#closed.signal.aborted) return
-      await this.#poll().catch((error: unknown) => logger.error({ error: messageOf(error) }, 'cannot post the problems'))
-      if (this.#closed.signal.aborted) return
-    }
+    await this.#polling?.close()
   }
 
   get #isPosting(): boolean {

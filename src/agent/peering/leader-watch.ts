@@ -19,7 +19,7 @@ export interface LeaderWatchOptions {
  * Longest time that a dialer is held. It is longer than the lease of a killed leader, and shorter than an isthmus dialer's response
  * timeout.
  */
-const patienceMs = 8000
+const timeoutMs = 8000
 const lookEveryMs = 100
 const probeMs = 1000
 
@@ -32,7 +32,7 @@ export class LeaderWatch {
     this.#options = options
   }
 
-  /** Resolves when this server leads or another leader can be reached, and after `patienceMs` in any case. */
+  /** Resolves when this server leads or another leader can be reached, and after `timeoutMs` in any case. */
   settled(): Promise<void> {
     this.#settling ??= this.#settle().finally(() => (this.#settling = undefined))
     return this.#settling
@@ -44,7 +44,7 @@ export class LeaderWatch {
 
   async #settle(): Promise<void> {
     const { clock, leads } = this.#options
-    const endMs = clock.monotonicMs() + patienceMs
+    const endMs = clock.monotonicMs() + timeoutMs
     while (!this.#closed && !leads() && !(await this.#isElsewhere()) && clock.monotonicMs() < endMs) {
       await pause(clock, lookEveryMs)
     }

@@ -119,8 +119,8 @@ export const grpcTransport: PeerTransport = {
       call.cancel()
     }
     const { connectMs, mayBeBusy } = target
-    let patience = clock.after(answerMs, () => {
-      if (mayBeBusy && client.hasConnected) patience = clock.after(busyAnswerMs - answerMs, () => giveUp(busyAnswerMs))
+    let answerTimer = clock.after(answerMs, () => {
+      if (mayBeBusy && client.hasConnected) answerTimer = clock.after(busyAnswerMs - answerMs, () => giveUp(busyAnswerMs))
       else giveUp(answerMs)
     })
     const connecting = connectMs === undefined ? undefined : clock.after(connectMs, () => giveUp(connectMs))
@@ -141,14 +141,14 @@ export const grpcTransport: PeerTransport = {
     const handler = begin(link)
     const ended = new Promise<void>(resolve => {
       call.on('data', (message: ReplicationMessage) => {
-        patience.cancel()
+        answerTimer.cancel()
         handler.receive(message)
       })
       // Every call ends with exactly one status. The 'error' event repeats it and needs a listener.
       call.on('error', () => undefined)
       call.on('status', ({ code, details, metadata }) => {
         finished = true
-        patience.cancel()
+        answerTimer.cancel()
         connecting?.cancel()
         client.close()
         const refusal = streamRefusals.find(each => metadata.get(refusalTrailer).includes(each))

@@ -10,11 +10,11 @@ import type { ServerRecord, ServerTable } from './server-table.ts'
 
 const lookEveryMs = 200
 /** How long to wait for the other record to disappear. The lease of a killed process expires within this time. */
-const patienceMs = sharedLeaseMs + 2000
+const timeoutMs = sharedLeaseMs + 2000
 
-/** Resolves when no other server has this server's node id. Throws `conflict` if one still has it after `patienceMs`. */
+/** Resolves when no other server has this server's node id. Throws `conflict` if one still has it after `timeoutMs`. */
 export async function awaitOwnPlace(table: Pick<ServerTable, 'get'>, own: ServerRecord, clock: Clock): Promise<void> {
-  const untilMs = clock.monotonicMs() + patienceMs
+  const untilMs = clock.monotonicMs() + timeoutMs
   for (;;) {
     const other = table.get(own.id)
     // A record with this data_dir, name and address is from a previous process, which has exited because this one holds the lock.

@@ -1,9 +1,9 @@
 /** Revokes a lease at shutdown, so that other servers need not wait for its TTL. If the store is unreachable, the lease expires by itself. */
 import type { Lease } from './store.ts'
 
-const patienceMs = 1000
+const timeoutMs = 1000
 
-/** Waits for `running`, work in progress that may still acquire the lease, and then revokes the lease. Gives up after `patienceMs`. */
+/** Waits for `running`, work in progress that may still acquire the lease, and then revokes the lease. Gives up after `timeoutMs`. */
 export async function endLease(running: Promise<unknown> | undefined, lease: () => Lease | undefined): Promise<void> {
   const end = async () => {
     await running
@@ -11,7 +11,7 @@ export async function endLease(running: Promise<unknown> | undefined, lease: () 
   }
   // Use a real timer, not the `Clock`: during shutdown, nothing else may keep the process alive.
   let timer: NodeJS.Timeout | undefined
-  const late = new Promise<void>(resolve => (timer = setTimeout(resolve, patienceMs)))
+  const late = new Promise<void>(resolve => (timer = setTimeout(resolve, timeoutMs)))
   await Promise.race([end().catch(() => {}), late])
   clearTimeout(timer)
 }

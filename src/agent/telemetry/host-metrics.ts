@@ -19,7 +19,7 @@ import type { ProxyQueries } from '../traffic/proxy-queries.ts'
 import type { ServerParts } from '../http/parts.ts'
 
 /** Prometheus gives up after 10 s by default. */
-const patienceMs = 5000
+const collectTimeoutMs = 5000
 const proxiesAtOnce = 8
 const retryMs = 5000
 
@@ -55,7 +55,7 @@ export function serveHostMetrics(address: string | undefined, parts: Parts, logg
 export function serveClientMetrics(address: string | undefined, link: ServerLink, metrics: Registry, logger: Logger): { close(): void } {
   const at = splitHostPort(address ?? '')
   const render = async () => {
-    const ofProxies = await link.call(nodeApi.metrics, Buffer.from('{}'), { timeoutMs: patienceMs + 1000 }).then(
+    const ofProxies = await link.call(nodeApi.metrics, Buffer.from('{}'), { timeoutMs: collectTimeoutMs + 1000 }).then(
       reply => JSON.parse(reply.toString()) as MetricsJson[],
       () => [],
     )
@@ -85,7 +85,7 @@ async function hostMetrics({ traffic: { queries }, metrics, config }: Parts, wit
 }
 
 export async function proxyMetrics(queries: ProxyQueries, node: string): Promise<MetricsJson[]> {
-  const endMs = performance.now() + patienceMs
+  const endMs = performance.now() + collectTimeoutMs
   const proxies = queries.on(node).sort((a, b) => compareText(a.kind, b.kind))
   const firstSidecar = proxies.find(each => each.kind === 'sidecar')
   const status = new Registry()

@@ -165,9 +165,9 @@ export async function confirmChange(
         )
       : []
   const beganMs = performance.now()
-  const patienceMs = () => (heard.streams.some(isPending) ? confirmationLimits.longestMs : detached().length > 0 ? exitMs : 0)
+  const timeoutMs = () => (heard.streams.some(isPending) ? confirmationLimits.longestMs : detached().length > 0 ? exitMs : 0)
   let heard = await proxyStreams(parts, concerned)
-  for (let waitMs = 5; performance.now() - beganMs < patienceMs() && !signal.aborted; waitMs = Math.min(waitMs * 1.5, 250)) {
+  for (let waitMs = 5; performance.now() - beganMs < timeoutMs() && !signal.aborted; waitMs = Math.min(waitMs * 1.5, 250)) {
     await delay(waitMs)
     heard = await proxyStreams(parts, concerned)
   }

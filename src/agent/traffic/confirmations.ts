@@ -15,7 +15,7 @@ export const confirmationLimits = {
    * A proxy that has not confirmed is overdue after this time. If another proxy has answered within `quietMs`, the server is still busy,
    * and `longestMs` applies instead.
    */
-  patienceMs: 5000,
+  overdueMs: 5000,
   quietMs: 1000,
   longestMs: 20_000,
 } as const
@@ -110,7 +110,7 @@ export class Confirmations {
       stream.asked = this.#tables.revision
       stream.flush()
     }
-    const { patienceMs, quietMs, longestMs } = confirmationLimits
-    return nowMs - stream.sinceMs > (nowMs - this.#answeredMs < quietMs ? longestMs : patienceMs) ? 'overdue' : 'pending'
+    const { overdueMs, quietMs, longestMs } = confirmationLimits
+    return nowMs - stream.sinceMs > (nowMs - this.#answeredMs < quietMs ? longestMs : overdueMs) ? 'overdue' : 'pending'
   }
 }

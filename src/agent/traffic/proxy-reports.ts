@@ -136,15 +136,15 @@ export class ProxyReports {
     // that much longer.
     const beginMs = everyMs > 1000 ? everyMs + snapshotHeartbeatMs : snapshotHeartbeatMs
     // Wait until each proxy has reported or counts as silent, but not for proxies that keep arriving.
-    const patienceMs = 2 * everyMs + 2.5 * snapshotHeartbeatMs
+    const silenceLimitMs = 2 * everyMs + 2.5 * snapshotHeartbeatMs
     const awaited = [...this.#awaited]
-    const isAwaiting = awaited.some(([, each]) => !each.hasReported && each.silentMs < patienceMs)
-    const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs + (isAwaiting ? patienceMs + snapshotHeartbeatMs : 0)
+    const isAwaiting = awaited.some(([, each]) => !each.hasReported && each.silentMs < silenceLimitMs)
+    const complete = this.#streams.size === 0 || nowMs - sinceMs >= beginMs + (isAwaiting ? silenceLimitMs + snapshotHeartbeatMs : 0)
     return {
       ...this.streams(),
       complete,
       reports,
-      silent: awaited.flatMap(([proxy, { silentMs }]) => (silentMs < patienceMs ? [] : proxy)),
+      silent: awaited.flatMap(([proxy, { silentMs }]) => (silentMs < silenceLimitMs ? [] : proxy)),
     }
   }
 

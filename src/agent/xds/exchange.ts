@@ -188,13 +188,13 @@ export class Exchange {
     if (!this.#awaits('listener') && !this.#awaits('routes')) this.#send('cluster', 'removals')
   }
 
-  #awaits(type: ResourceType, patienceMs: number = exchangeLimits.stepMs): boolean {
+  #awaits(type: ResourceType, timeoutMs: number = exchangeLimits.stepMs): boolean {
     const { clock } = this.#options
     const subscription = this.#subscriptions.get(type)
     // An Envoy that connects while a cluster is warming subscribes to clusters only once warming has finished.
     const sinceMs =
       subscription?.awaited?.sinceMs ?? (type === 'cluster' && !subscription && !this.asksForListenersFirst ? this.#beganMs! : -Infinity)
-    const leftMs = sinceMs + patienceMs - clock.monotonicMs()
+    const leftMs = sinceMs + timeoutMs - clock.monotonicMs()
     if (leftMs <= 0) return false
     this.#timer?.cancel()
     this.#timer = clock.after(leftMs + 1, () => this.#flush())

@@ -17,7 +17,7 @@ export interface KeyringOptions {
  * How long the first configuration waits for all certificates. A reconnecting Envoy would otherwise lose the listeners whose certificates
  * are missing.
  */
-const patienceMs = 10_000
+const timeoutMs = 10_000
 
 export class Keyring {
   readonly #options: KeyringOptions
@@ -25,7 +25,7 @@ export class Keyring {
   readonly #linked = new Map<string, Leaf>()
   #inline: Certificates | undefined
   #plan: Plan | undefined
-  #patience: NodeJS.Timeout | undefined
+  #waitTimer: NodeJS.Timeout | undefined
   #takesSome = false
 
   constructor(options: KeyringOptions) {
@@ -56,7 +56,7 @@ export class Keyring {
     const inline = plan.listeners.flatMap(({ tls }) => tls?.certificates.filter(({ source }) => source === 'inline') ?? [])
     if (inline.length > 0) this.#inline ??= new Certificates(this.#options)
     void this.#inline?.update(inline, undefined)
-    this.#patience ??= setTimeout(() => this.#stopWaiting(), patienceMs).unref()
+    this.#waitTimer ??= setTimeout(() => this.#stopWaiting(), timeoutMs).unref()
   }
 
   checkExpiry(): void {
@@ -68,7 +68,7 @@ export class Keyring {
   }
 
   close(): void {
-    clearTimeout(this.#patience)
+    clearTimeout(this.#waitTimer)
     this.#inline?.close()
     for (const leaf of [this.#own, ...this.#linked.values()]) leaf.close()
   }

@@ -50,7 +50,7 @@ const deregisterMs = 2000
 const drainMs = 5000
 /** After the program exits by itself, its sidecar refuses calls for up to this long, so that callers retry them at another instance. */
 const refusingMs = 2000
-const patienceMs = 10_000
+const warningDelayMs = 10_000
 const pollMs = 200
 
 export function registerRun(program: Command, context: CliContext): void {
@@ -285,7 +285,7 @@ class Run {
         return this.#say(
           `${proxyId} is ready, registered with ${this.#registration.place}${partition ? `, in the partition ${partition}` : ''}`,
         )
-      if (!isTold && performance.now() - beganMs > patienceMs) {
+      if (!isTold && performance.now() - beganMs > warningDelayMs) {
         this.#say(`the program gets no calls yet: ${problem}`)
         isTold = true
       }

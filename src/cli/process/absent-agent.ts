@@ -10,7 +10,7 @@ import { UserError } from '../../lib/user-error.ts'
  * How long to retry. The wait lets an agent that was started together with the proxy come up. It also keeps the proxy from failing so fast
  * that a process supervisor stops restarting it.
  */
-const patienceMs = 10_000
+const timeoutMs = 10_000
 const pauseMs = 250
 
 export interface Waiting {
@@ -21,16 +21,16 @@ export interface Waiting {
   isEnding?: () => boolean
 }
 
-/** Retries `ask` for up to `patienceMs` while the agent is unreachable. Other errors are thrown at once. */
+/** Retries `ask` for up to `timeoutMs` while the agent is unreachable. Other errors are thrown at once. */
 export async function withStartingAgent<T>(ask: () => Promise<T>, { cacheDir, say, isEnding }: Waiting): Promise<T> {
-  const endMs = performance.now() + patienceMs
+  const endMs = performance.now() + timeoutMs
   for (let isFirst = true; ; isFirst = false) {
     try {
       return await ask()
     } catch (error) {
       if (!(error instanceof UserError) || !isNothingAnswers(error)) throw error
       if (performance.now() >= endMs || isEnding?.()) throw withCacheAdvice(error, cacheDir)
-      if (isFirst) say(`no agent answers; waiting ${patienceMs / 1000} s for one to start`)
+      if (isFirst) say(`no agent answers; waiting ${timeoutMs / 1000} s for one to start`)
     }
     await delay(pauseMs)
   }

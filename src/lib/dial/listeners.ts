@@ -12,8 +12,9 @@ const listenState = '0A'
 const maxTableBytes = 4 * 1024 * 1024
 
 type Table = [address: string, port: number][]
-let next: Promise<Table> | undefined
-let last: Promise<Table> = Promise.resolve([])
+/** The read that waits for the one in progress. */
+let queuedRead: Promise<Table> | undefined
+let latestRead: Promise<Table> = Promise.resolve([])
 let lastReadMs = -Infinity
 
 /**
@@ -29,17 +30,19 @@ export async function listeningPorts(): Promise<number[]> {
 }
 
 function readTables(): Promise<Table> {
-  last = next ??= last.then(async () => {
-    next = undefined
+  if (queuedRead) return queuedRead
+  queuedRead = latestRead.then(async () => {
+    queuedRead = undefined
     lastReadMs = performance.now()
     return (await Promise.all(['tcp', 'tcp6'].map(name => readTable(`/proc/self/net/${name}`).catch((): Table => [])))).flat()
   })
-  return next
+  latestRead = queuedRead
+  return queuedRead
 }
 
 /** Like `listeningAddresses`, but up to a second old, so that the periodic checks of many apps share one read. */
 export async function recentListeners(port: number): Promise<string[]> {
-  return performance.now() - lastReadMs < 1000 ? addressesIn(await last, port) : listeningAddresses(port)
+  return performance.now() - lastReadMs < 1000 ? addressesIn(await latestRead, port) : listeningAddresses(port)
 }
 
 /** True if a socket that is bound to `bound` may get the connections to `address`. */

@@ -13,7 +13,7 @@ export interface LogSink {
  * How long to wait for a slow reader before dropping the line. The wait blocks requests too, so it is short. After a line was dropped,
  * later lines are dropped without a wait until a write succeeds again.
  */
-const patience = { tries: 20, eachMs: 5 } as const
+const retries = { tries: 20, eachMs: 5 } as const
 const sleeper = new Int32Array(new SharedArrayBuffer(4))
 
 export class LogOutput implements LogSink {
@@ -51,11 +51,11 @@ export class LogOutput implements LogSink {
         const descriptor = this.#descriptor()
         at += descriptor === 1 || descriptor === 2 ? standardStream(descriptor).write(bytes.subarray(at)) : writeSync(descriptor, bytes, at)
       } catch (error) {
-        if ((error as NodeJS.ErrnoException).code !== 'EAGAIN' || this.#lost > 0 || ++tries > patience.tries) {
+        if ((error as NodeJS.ErrnoException).code !== 'EAGAIN' || this.#lost > 0 || ++tries > retries.tries) {
           if (at > 0) this.#cut = true
           return false
         }
-        Atomics.wait(sleeper, 0, 0, patience.eachMs)
+        Atomics.wait(sleeper, 0, 0, retries.eachMs)
       }
     }
     this.#cut = false

@@ -1,7 +1,7 @@
 /** Detects TCP calls that fail after the app has closed its side, which would otherwise look like successful one-way traffic. */
 import type { ClientSocket } from '../sockets/client-socket.ts'
 
-const patienceMs = 5000
+const timeoutMs = 5000
 
 /**
  * Calls `count` if the app has ended its stream without receiving a byte, and the server then resets the connection or stays silent. A
@@ -17,7 +17,7 @@ export function watchAbandoned(app: ClientSocket, count: () => void): ClientSock
       if (isUnserved()) count()
       isSettled = true
     }
-    const timer = setTimeout(settle, patienceMs).unref()
+    const timer = setTimeout(settle, timeoutMs).unref()
     app.once('close', settle)
   })
   return app

@@ -63,7 +63,7 @@ t.test('a silent proxy is overdue, but not while the server is busy with other a
   const { state, confirmations, poll, follow } = scene()
   const [, busy] = [follow(), follow()]
   poll()
-  state.nowMs = confirmationLimits.patienceMs + 1
+  state.nowMs = confirmationLimits.overdueMs + 1
   confirmations.answer(busy.ask()!)
   t.strictSame(poll(), ['pending', 'confirmed'])
   state.nowMs += confirmationLimits.quietMs

@@ -8,7 +8,7 @@ import { connect, type PeerCertificate, type TLSSocket } from 'node:tls'
 import { systemClock } from '../../../lib/clock.ts'
 import { dialer } from '../../../lib/dial/dialer.ts'
 import { messageOf } from '../../../lib/errors.ts'
-import { patience } from './patience.ts'
+import { responseTimeout } from './response-timeout.ts'
 import { trustOnly } from '../../../lib/tls/tls-trust.ts'
 import { serverId } from '../../../mesh/names/spiffe.ts'
 import { nodeProtocol } from '../../../wire/node-link.ts'
@@ -62,7 +62,7 @@ export async function dial(
   onTcpResult?: (isConnected: boolean) => void,
 ): Promise<TLSSocket> {
   const attempt = new AbortController()
-  const late = (ms: number) => patience(systemClock, ms, () => attempt.abort(new Error(`no answer within ${ms / 1000} s`)))
+  const late = (ms: number) => responseTimeout(systemClock, ms, () => attempt.abort(new Error(`no answer within ${ms / 1000} s`)))
   const stop = () => attempt.abort(new Error('another server has answered'))
   over?.addEventListener('abort', stop, { once: true })
   let timer = late(isOneOfMany ? oneOfManyTimeoutMs : connectTimeoutMs)

@@ -5,7 +5,7 @@
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Clock, Timer } from '../../../lib/clock.ts'
-import { patience } from './patience.ts'
+import { responseTimeout } from './response-timeout.ts'
 import { progressProbe } from '../../../lib/node-internals/socket-progress.ts'
 
 export const pingEveryMs = 2000
@@ -70,7 +70,7 @@ export class LinkPings {
 
   #startTimeout(): Timer {
     const { socket, clock, onSilence } = this.#options
-    return patience(clock, this.#timeoutMs, () => {
+    return responseTimeout(clock, this.#timeoutMs, () => {
       if (this.#checkProgress()) return
       onSilence()
       socket.destroy()

@@ -21,7 +21,7 @@ export interface ConfirmationOptions {
 }
 
 /** `catchUp` fails after this time. */
-const patienceMs = 5000
+const timeoutMs = 5000
 const answerMs = 1000
 /** A watch that takes longer than this to reach the newest revision is reopened. */
 const watchMs = 2000
@@ -52,7 +52,7 @@ export class Confirmation {
   /** Waits for the next confirming read. A read that began before this call could miss writes that were acknowledged since. */
   catchUp(): Promise<void> {
     if (this.#next) return this.#next
-    const until = this.#options.clock.monotonicMs() + patienceMs
+    const until = this.#options.clock.monotonicMs() + timeoutMs
     this.#next = this.#running.then(() => {
       this.#next = undefined
       const read = this.#confirm(until)

@@ -53,7 +53,7 @@ interface Member extends Compiled {
 type Outcome = { written: boolean[]; seen: SeenRevision | undefined; reach: number }
 
 /** A write that etcd has not accepted within this time fails. */
-const patienceMs = 10_000
+const timeoutMs = 10_000
 /** Timeout of one call; etcd usually responds in a few ms. After it, the writer determines the outcome of the write. */
 const answerMs = 1000
 /** When a batch is formed, the scan of the queue stops once this many transactions have been deferred to a later batch. */
@@ -82,7 +82,7 @@ export class Writer {
 
   submit(txn: Txn): Promise<TxnResult> {
     return new Promise((resolve, reject) => {
-      this.#queue.push({ txn, isAlone: false, givesUpAt: this.#options.clock.monotonicMs() + patienceMs, resolve, reject })
+      this.#queue.push({ txn, isAlone: false, givesUpAt: this.#options.clock.monotonicMs() + timeoutMs, resolve, reject })
       if (this.#queue.length >= this.#expected) this.#gathered?.()
       if (this.#isRunning) return
       this.#isRunning = true

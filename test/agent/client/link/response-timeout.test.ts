@@ -1,13 +1,13 @@
 /** A timeout that a pause of the process does not shorten. */
 import t from 'tap'
-import { patience } from '../../../../src/agent/client/link/patience.ts'
+import { responseTimeout } from '../../../../src/agent/client/link/response-timeout.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 
 t.test('it gives up in time, unless it is cancelled', async t => {
   const clock = new FakeClock()
   const gaveUp: string[] = []
-  patience(clock, 1000, () => gaveUp.push('first'))
-  const second = patience(clock, 1000, () => gaveUp.push('second'))
+  responseTimeout(clock, 1000, () => gaveUp.push('first'))
+  const second = responseTimeout(clock, 1000, () => gaveUp.push('second'))
   await clock.advance(999)
   t.same(gaveUp, [])
   second.cancel()
@@ -27,7 +27,7 @@ t.test('after a pause there is time to read the answer', async t => {
     },
   }
   let isOver = false
-  const waiting = patience(clock, 1000, () => (isOver = true))
+  const waiting = responseTimeout(clock, 1000, () => (isOver = true))
   nowMs = 20_000
   timers.shift()!()
   t.equal(isOver, false)

@@ -7,7 +7,7 @@ const lateMs = 500
 const graceMs = 1000
 
 /** Calls `giveUp` unless it is cancelled within `ms`. */
-export function patience(clock: Clock, ms: number, giveUp: () => void): Timer {
+export function responseTimeout(clock: Clock, ms: number, giveUp: () => void): Timer {
   const dueMs = clock.monotonicMs() + ms
   let timer = clock.after(ms, () => {
     if (clock.monotonicMs() - dueMs < lateMs) return giveUp()

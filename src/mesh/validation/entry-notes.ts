@@ -28,13 +28,20 @@ import { limitedBy } from '../authorization/permission.ts'
 const maxNameNotes = 5
 const maxKeyNotes = 20
 
-export function entryNotes(entry: ConfigEntry, { mayHaveEnvoys = true } = {}): string[] {
+/** `mayHaveEnvoys` is undefined if the caller does not know the proxies. */
+export function entryNotes(entry: ConfigEntry, { mayHaveEnvoys }: { mayHaveEnvoys?: boolean } = {}): string[] {
   return [
     ...notesByKind(entry),
     ...boundaryNotes(entry),
     ...headerNotes(entry).slice(0, maxNameNotes),
-    ...(mayHaveEnvoys ? envoyNotes(entry) : []),
+    ...(mayHaveEnvoys === false ? [] : envoyNotes(entry)),
+    ...(mayHaveEnvoys ? overrideNotes(entry) : []),
   ]
+}
+
+/** Most intentions with permissions limit paths, so this warning is only for a cluster that may have Envoys. */
+export function overrideNotes(entry: ConfigEntry): string[] {
+  return entry.kind === 'service-intentions' && entry.sources.some(each => limitedBy(each.permissions)) ? [envoyOverridesNote] : []
 }
 
 /** Warns where a restriction covers less than the entry's author may expect. */
@@ -48,7 +55,6 @@ function* boundaryNotes(entry: ConfigEntry): Iterable<string> {
 function* envoyNotes(entry: ConfigEntry): Iterable<string> {
   const sources = entry.kind === 'service-intentions' ? entry.sources : []
   if (sources.some(each => quotaText(each.limits)) || (entry.kind === 'mesh' && entry.peerLimits?.length)) yield envoyQuotaNote
-  if (sources.some(each => limitedBy(each.permissions))) yield envoyOverridesNote
   if (entry.kind === 'imported-services' && entry.services.some(each => each.hosts?.length)) yield envoyHostsNote
   if (entry.kind !== 'service-defaults') return
   const { routes = [], requestsPerSecond } = entry.rateLimits?.instanceLevel ?? {}

@@ -60,7 +60,7 @@ t.test('settings that change nothing are named with what is so instead', t => {
   for (const [input, notes] of cases) {
     const parsed = parseConfigEntry(input)
     t.match(parsed, { ok: true })
-    const said = parsed.ok ? entryNotes(parsed.value) : []
+    const said = parsed.ok ? entryNotes(parsed.value, { mayHaveEnvoys: true }) : []
     t.equal(said.length, notes.length, said.join('\n'))
     t.match(said, notes)
   }

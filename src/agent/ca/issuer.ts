@@ -50,7 +50,8 @@ const maxIssuerChain = 5
 export function signingRootOf({ key, chain, anchors, backdatedMs }: Issuer, clusterId: string): SigningRoot {
   const [given, trusted] = [certificatesOf(chain, 'the issuer'), certificatesOf(anchors, 'the anchor')]
   const issuer = given[0]!
-  if (kindOfKey(key) === undefined) throw providerError('the key of the issuer is neither EC nor RSA of at least 2048 bits; reissue it')
+  if (kindOfKey(key) === undefined)
+    throw providerError('the key of the issuer must be EC on a NIST curve, or plain RSA (not RSA-PSS) of at least 2048 bits; reissue it')
   if (!issuer.checkPrivateKey(key)) throw providerError("the key does not belong to the issuer's certificate, which must come first")
   if (!issuer.ca) throw providerError("the issuer's certificate is not that of a CA; it needs basicConstraints CA:TRUE, and keyCertSign")
   const isSame = (a: X509Certificate, b: X509Certificate) => a.raw.equals(b.raw)
@@ -123,7 +124,7 @@ export async function checkByHandshake(signing: SigningRoot, datacenter: string)
   const problem = await handshakeProblem(signing, signing.root.rootCert, datacenter)
   if (problem !== undefined)
     throw providerError(
-      `a trial certificate of this CA fails a TLS handshake (${problem}); check its dates, path lengths, key usages and name constraints, and the clock of this server`,
+      `a trial certificate of this CA fails a TLS handshake (${problem}); check its signature algorithms, dates, path lengths, key usages and name constraints, and the clock of this server`,
     )
 }
 

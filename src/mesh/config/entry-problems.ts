@@ -49,7 +49,11 @@ export function headerProblem({ name, present, exact, prefix, suffix, regex, con
   return problem === undefined ? undefined : `Regex is not a valid regular expression: ${problem}`
 }
 
-const knownMethods = new Set(['GET', 'HEAD', 'POST', 'PUT', 'PATCH', 'DELETE', 'CONNECT', 'OPTIONS', 'TRACE'])
+/** Consul accepts only the first line. The others are QUERY, and the methods of WebDAV, CalDAV and Subversion. */
+const knownMethods = new Set(
+  `GET HEAD POST PUT PATCH DELETE CONNECT OPTIONS TRACE
+  QUERY PROPFIND PROPPATCH MKCOL COPY MOVE LOCK UNLOCK REPORT SEARCH ACL MKCALENDAR MKACTIVITY CHECKOUT CHECKIN MERGE`.split(/\s+/),
+)
 
 export function methodsProblem(methods: readonly string[]): string | undefined {
   const seen = new Set<string>()

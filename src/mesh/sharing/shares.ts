@@ -87,10 +87,12 @@ export function sharedMembers(entries: Pick<ShareEntries, 'exports' | 'resolver'
   return membersOf(entries, service).filter(each => isExportedToPeer(entries.exports, each, peer))
 }
 
-/** `/v1` stands for that path and those below it, and not for `/v1-admin`. */
+/** `/v1` stands for that path and those below it, and not for `/v1-admin`. A request can have a space only as `%20`. */
 export function permissionsOf({ paths = [], methods = [] }: ShareTerms): Permission[] | undefined {
   if (paths.length + methods.length === 0) return undefined
-  const matches = paths.flatMap(path => (path.endsWith('/') ? [{ pathPrefix: path }] : [{ pathExact: path }, { pathPrefix: `${path}/` }]))
+  const matches = paths
+    .map(path => path.replaceAll(' ', '%20'))
+    .flatMap(path => (path.endsWith('/') ? [{ pathPrefix: path }] : [{ pathExact: path }, { pathPrefix: `${path}/` }]))
   return (matches.length > 0 ? matches : [{}]).map(match => ({
     action: 'allow',
     http: { ...match, ...(methods.length > 0 && { methods }) },

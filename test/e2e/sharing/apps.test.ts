@@ -166,6 +166,9 @@ await t.test('the refusal of a login by form post advises a command that admits 
   t.match(await acme.run(`import api@vendor ${advice}`), { code: 0, stdout: 'form posts of all sites to /sso/callback may call' })
   t.equal((await post('/sso/callback?from=idp')).status, 200, 'the login passes')
   t.equal((await post('/admin')).status, 403, 'another path stays closed')
+  await acme.run(`import api@vendor --listen ${apiPort} --allow-form-post /of-port`)
+  t.match((await acme.run('status')).stdout, /form posts of all sites to .*\/of-port/, 'status also names those of a port')
+  await acme.run(`import api@vendor --listen ${apiPort} --allow-origin=`)
   t.match(await acme.run('import api@vendor --allow-form-post /sso/*'), { code: 1, stderr: 'one exact path' })
   await acme.run('import api@vendor --allow-origin=')
   t.equal((await post('/sso/callback')).status, 403, 'the path is removed with the origins')
@@ -266,6 +269,15 @@ await t.test('an https app gets its own Host, and is limited by path', async t =
   t.equal((await call(wikiPort, '/admin')).status, 403)
   t.match(await share(`wiki --app https://localhost:${tlsApp}`), { code: 0, stdout: /^Already shared/ }, 'a repetition keeps the CA')
   t.match((await vendor.run('status')).stdout, new RegExp(`wiki +https://localhost:${tlsApp} +client +yes`))
+})
+
+await t.test("a share can name WebDAV's methods, and a path with a space", async t => {
+  const env = { ISTHMUS_HTTP_ADDR: `127.0.0.1:${vendor.client.ports.http}` }
+  const limit = (...flags: string[]) => isthmus(['share', 'wiki', '--with', 'globex', ...flags], { env })
+  t.match(await limit('--path', '/v1/Q1 reports', '--method', 'GET,PROPFIND'), { code: 0 })
+  t.equal((await call(wikiPort, '/v1/Q1%20reports/', { method: 'PROPFIND' })).status, 200, 'the folder can be listed')
+  t.equal((await call(wikiPort, '/v1/Q1%20reports/a', { method: 'MKCOL' })).status, 403, 'but not changed')
+  await limit('--path', '/v1', '--method', 'GET')
 })
 
 await t.test('an https:// app that begins to answer 400 is reported, and tcp cannot replace it under paths', async t => {

@@ -4,6 +4,7 @@ import { compareText } from '../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import { encode } from '../../../../lib/shape.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
+import { allowedOrigins } from '../../../../mesh/catalog/managed-service.ts'
 import { hostWideMeta, isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
 import { siteUrl } from '../../../../mesh/names/partner-sites.ts'
 import { hostWideNames, type ImportRow } from '../../../../wire/imports.ts'
@@ -66,7 +67,13 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       const target = { service: row.Service, peer: name, protocol: peerProtocol(row.Service, name, unfiltered) }
       const urls = own.flatMap(({ node, listen }) => [siteUrl(target, listen) ?? []].flat().map(at => ({ node, at })))
       const Name = hasHostWideNames ? hostWideNames(row)[0] : undefined
-      return { Listen: addressesOf(own, hosts), ...(urls.length > 0 && { URLs: addressesOf(urls, hosts) }), ...(Name && { Name }) }
+      const origins = [...new Set([...(row.AllowedOrigins ?? []), ...own.flatMap(each => each.origins)])]
+      return {
+        Listen: addressesOf(own, hosts),
+        ...(origins.length > 0 && { AllowedOrigins: origins }),
+        ...(urls.length > 0 && { URLs: addressesOf(urls, hosts) }),
+        ...(Name && { Name }),
+      }
     }
     return {
       Name: name,
@@ -127,6 +134,7 @@ function peerUpstreams({ agent: { tables }, unfiltered }: StatusCall) {
       return {
         caller,
         node,
+        origins: allowedOrigins(each) ?? [],
         listen: { address, port: socketPath ? 0 : port },
         destination: `${each.destinationName}@${each.destinationPeer}`.toLowerCase(),
         at: socketPath ?? hostPort(address, port),

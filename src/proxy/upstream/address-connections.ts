@@ -44,11 +44,6 @@ const serverIdleKeptMs = 600_000
  * lagging connection gets no requests.
  */
 const lagging = { factor: 1.5, marginMs: 100 } as const
-/**
- * While short TCP connections come and go on a near link, several share a session. Otherwise a pause would make them overlap and open a spare
- * session, whose handshake is the next pause.
- */
-const churn = { lastsMs: 1000, busyRequests: 16 } as const
 
 export class AddressConnections<Lease> {
   readonly address: string
@@ -72,12 +67,11 @@ export class AddressConnections<Lease> {
   readonly #ready: PooledConnection<Lease>[] = []
   /** Minimum number of multiplexed connections, however few requests there are. */
   #minConnections = 1
-  /** Most connections that are opened because the others are in use. */
+  /** Most connections that are opened because the others carry transfers. */
   #spareConnections: number
   #hasLatePing = false
   #retryAtMs = 0
   #rewarmAtMs = 0
-  #churnsUntilMs = 0
   #isSilent = false
   #uses = 0
   #serverIdle = { ms: Infinity, untilMs: 0 }
@@ -126,6 +120,13 @@ export class AddressConnections<Lease> {
   /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */
   get rttMs(): number {
     return Math.min(...this.#multiplexed.map(({ link }) => (link!.isSilent ? 0 : link!.rttMs) || Infinity))
+  }
+
+  /** Returns the endpoint to dial if every connection carries a transfer, so that the next TCP connection finds a session without one. */
+  get spareEndpoint(): Endpoint | undefined {
+    if (this.growAt === Infinity) return undefined
+    const all = this.#multiplexed
+    return all.length < this.#spareConnections && all.every(({ hasTransfer }) => hasTransfer) ? all[0]?.endpoint : undefined
   }
 
   /** Returns true if the caller must open a connection now to keep the address warm, at most once per `rewarmMs`. */
@@ -199,7 +200,7 @@ export class AddressConnections<Lease> {
     this.recount()
   }
 
-  /** `spare` limits the connections that are opened only because the others are in use. */
+  /** `spare` limits the connections that are opened only because the others carry transfers. */
   setMinConnections(count: number, spare = this.#limits.maxConnections): void {
     const min = Math.min(count, this.#limits.maxConnections)
     if (min === this.#minConnections && spare === this.#spareConnections) return
@@ -245,7 +246,7 @@ export class AddressConnections<Lease> {
 
   /** Decides when the next connection is opened. Called when a connection opens, closes or expires. */
   recount(): void {
-    const { leavingMs } = this.#limits
+    const { leavingMs, busyRequests } = this.#limits
     this.growAt = Infinity
     if (this.expectedRequests === 1 || this.dials.length > 0) return
     const nowMs = this.nowMs()
@@ -255,9 +256,8 @@ export class AddressConnections<Lease> {
       if (connection.state !== 'DRAINING') open += connection.isExpiring ? 0 : 1
       else if (nowMs - connection.drainingSinceMs < leavingMs) leaving += 1
     }
-    const { busyRequests } = nowMs < this.#churnsUntilMs ? churn : this.#limits
     const isSinglePath = this.#owner.isSinglePath?.() === true
-    this.growAt = growsAt({ open, leaving, min: this.#minConnections, max: this.#spareConnections, busyRequests, isSinglePath })
+    this.growAt = growsAt({ open, leaving, min: this.#minConnections, max: this.#limits.maxConnections, busyRequests, isSinglePath })
   }
 
   // Called by connections.
@@ -320,17 +320,15 @@ export class AddressConnections<Lease> {
     return this.isWarm && this.#multiplexed.at(-1) === connection
   }
 
+  /** True if there are other connections, and each carries a transfer. */
+  isSpare(connection: PooledConnection<Lease>): boolean {
+    const others = this.#multiplexed.filter(each => each !== connection)
+    return others.length > 0 && others.every(({ hasTransfer }) => hasTransfer)
+  }
+
   /** A request has ended. `bytes` is the amount that the connection has transferred since the previous request ended. */
   completed(connection: PooledConnection<Lease>, bytes: number): void {
     this.#owner.completed(connection, bytes)
-  }
-
-  /** A TCP connection has ended on a session with a short round-trip time. */
-  churned(): void {
-    const nowMs = this.nowMs()
-    const begins = nowMs >= this.#churnsUntilMs
-    this.#churnsUntilMs = nowMs + churn.lastsMs
-    if (begins) this.recount()
   }
 
   /** A response has arrived, so the address is not silent, whatever the last check has found. */

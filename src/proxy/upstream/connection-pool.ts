@@ -467,14 +467,13 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
 
   /**
    * Sets the number of connections that a group wants. While the proxy chooses the instances, a gateway needs only one connection that names
-   * none, and the instances divide the limit of spare sessions for TCP connections among them.
+   * none, and the instances divide the limit of spare sessions for transfers among them.
    */
   #size(group: AddressConnections<Lease>): void {
     const { instances, minPerInstance = 1 } = this.#dialer.gateways?.() ?? {}
     if (instances === undefined) return group.setMinConnections(this.#minConnections)
     if (group.gateway === group) return group.setMinConnections(this.#needsPath || instances.areRefused ? this.#minConnections : 1)
-    const { busyRequests, maxConnections } = this.#limits
-    group.setMinConnections(minPerInstance, busyRequests === 1 ? Math.ceil(maxConnections / instances.endpoints.length) : maxConnections)
+    group.setMinConnections(minPerInstance, Math.ceil(this.#limits.maxConnections / instances.endpoints.length))
   }
 
   /** Drains or closes the connections that a new plan no longer has. */
@@ -553,6 +552,7 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       }
       isUnused &&= address.isUnused
     }
+    this.#dialSpares()
     if (gateways !== undefined) this.#leaveSilentGateways()
     if (gateways?.instances !== undefined) this.#leaveSlowDials()
     const needsPath = (this.#needsPath = this.#dialer.fenceSilent?.() === true)
@@ -568,6 +568,10 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
       if (address.takeRewarm(nowMs, use) || (needsPath && rttMs < Infinity && address.growAt === 0)) this.#dial(endpoint, true)
     }
     if (isUnused) this.#timers.delete(this)
+  }
+
+  #dialSpares(): void {
+    for (const { spareEndpoint } of this.#groups()) if (spareEndpoint !== undefined && !this.#isClosed) this.#dial(spareEndpoint, true)
   }
 
   /** Serves the requests without a hash that still wait for a connection to their instance, if another instance has one by now. */

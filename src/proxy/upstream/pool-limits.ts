@@ -54,8 +54,3 @@ export const poolLimits: Readonly<PoolLimits> = {
 }
 
 export const gatewayPoolLimits: Readonly<Partial<PoolLimits>> = { link: linkProfiles.sidecarToGateway }
-/**
- * For sessions that carry TCP connections. A spare session is opened when every session is in use, so that a lost packet seldom delays more
- * than one TCP connection. `churn` in address-connections.ts is the exception.
- */
-export const tcpPoolLimits: Readonly<Partial<PoolLimits>> = { busyRequests: 1 }

@@ -45,6 +45,8 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
   isExpiring = false
   /** True if requests would wait clearly longer here than on another connection to the address, for example behind a large transfer. */
   isLagging = false
+  /** True if one of its TCP connections has recently moved much data. */
+  hasTransfer = false
   drainingSinceMs = 0
   /** Consecutive requests that ended with a server error. */
   failures = 0
@@ -200,7 +202,7 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
     const isUnused = this.idleSinceMs > 0 && nowMs - this.idleSinceMs > this.idleLimitMs
     // A quiet connection is replaced at its next call, because handshakes would cost more than its pings.
     if (this.isQuiet && group.keepsWarm(this)) return
-    if (nowMs >= expiresAtMs || (isUnused && !group.keepsWarm(this))) this.drain()
+    if (nowMs >= expiresAtMs || (isUnused && !group.keepsWarm(this) && !group.isSpare(this))) this.drain()
     else if (!this.isExpiring && nowMs >= expiresAtMs - (expiresAtMs - openedAtMs) * expiringShare) this.expire()
   }
 

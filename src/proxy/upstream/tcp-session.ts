@@ -9,6 +9,7 @@ import { timerDelay } from '../../lib/duration.ts'
 import type { ConnectionFacts } from './pooled-connection.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { TimerWheel } from '../io/timer-wheel.ts'
+import { defaultMuxLimits } from '../mux/limits.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { PooledSession } from './mux-connection.ts'
 import type { SiblingConnections } from './sibling-connections.ts'
@@ -21,6 +22,9 @@ export const acceptanceLimits = {
   lateRtts: 2,
 }
 
+/** A TCP connection that moves `bytes` between two checks is a transfer. New connections avoid its session for `lastsMs`. */
+export const transferLimits = { bytes: 32 * 1024, lastsMs: 2000 } as const
+
 interface OtherPaths {
   siblings: SiblingConnections
   hasOtherInstances(): boolean
@@ -32,6 +36,8 @@ export interface TcpLease {
   /** `endpoint` and `connection` change when the stream moves to another session. */
   endpoint: Endpoint
   connection: TcpSession
+  /** The bytes that the stream had moved at the last check. */
+  checkedBytes: number
 }
 
 export class TcpSession extends PooledSession<TcpLease> {
@@ -39,6 +45,7 @@ export class TcpSession extends PooledSession<TcpLease> {
   private readonly paths: OtherPaths | undefined
   private readonly leases = new ChurnSet<TcpLease>()
   private hadOtherInstances = false
+  private transferAtMs = -Infinity
   private openedStreamAtMs = -Infinity
   /** When the first stream was opened since `link.received` reached this value. */
   private unanswered = { received: -1, sinceMs: 0 }
@@ -63,6 +70,11 @@ export class TcpSession extends PooledSession<TcpLease> {
     return this.link.isCongested
   }
 
+  /** A session with a transfer is used only if all have one. */
+  override get load(): number {
+    return this.requests + (this.hasTransfer ? defaultMuxLimits.maxStreams : 0)
+  }
+
   override get hasMovableCalls(): boolean {
     return [...this.leases].some(({ stream }) => stream.isMovable)
   }
@@ -76,13 +88,14 @@ export class TcpSession extends PooledSession<TcpLease> {
     if (this.paths?.hasOtherInstances() && this.awaitsAcceptance()) stream.hold()
     // Announce the stream without waiting for data, because the server may be the first to send.
     this.session.announce(stream)
-    const lease: TcpLease = { ok: true, stream, endpoint: this.endpoint, connection: this }
+    const lease: TcpLease = { ok: true, stream, endpoint: this.endpoint, connection: this, checkedBytes: 0 }
     this.add(lease)
     stream.pause().once('close', () => lease.connection.remove(lease))
     return lease
   }
 
   override check(nowMs: number): void {
+    this.findTransfer(nowMs)
     super.check(nowMs)
     // The catalog may drop the vanished instance before its streams have found another session.
     this.hadOtherInstances ||= this.paths?.hasOtherInstances() === true
@@ -100,6 +113,15 @@ export class TcpSession extends PooledSession<TcpLease> {
       const { stream } = lease
       if (stream.id > lastAcceptedId && stream.isMovable && !this.move(lease, via)) stream.destroy()
     }
+  }
+
+  private findTransfer(nowMs: number): void {
+    for (const lease of this.leases) {
+      const bytes = lease.stream.bytesRead + lease.stream.bytesWritten
+      if (bytes - lease.checkedBytes >= transferLimits.bytes) this.transferAtMs = nowMs
+      lease.checkedBytes = bytes
+    }
+    this.hasTransfer = nowMs - this.transferAtMs < transferLimits.lastsMs
   }
 
   private awaitsAcceptance(): boolean {
@@ -130,7 +152,6 @@ export class TcpSession extends PooledSession<TcpLease> {
 
   private remove(lease: TcpLease): void {
     this.leases.delete(lease)
-    if (!this.paths || (this.link.rttMs || Infinity) <= acceptanceLimits.nearMs) this.facts.group.churned()
     this.end()
   }
 }

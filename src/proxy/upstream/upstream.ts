@@ -30,8 +30,9 @@ import { muxProtocol, tcpMuxProtocol, type ProxyIdentity } from '../identity/tls
 import { alpnOf, UpstreamDialer, type DialerParts } from './upstream-dialer.ts'
 import { UpstreamLimits } from './upstream-limits.ts'
 import { sharedTimers, TimerWheel } from '../io/timer-wheel.ts'
-import { gatewayPoolLimits, tcpPoolLimits } from './pool-limits.ts'
+import { gatewayPoolLimits } from './pool-limits.ts'
 import { acceptanceOf, TcpSession, type TcpLease } from './tcp-session.ts'
+import { TunnelDials } from './tunnel-dials.ts'
 import { SiblingConnections, type Sibling } from './sibling-connections.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import { RoundRobin } from '../../mesh/balance/round-robin.ts'
@@ -69,6 +70,7 @@ export class Upstream {
   readonly #http2: ConnectionPool<Channel, Socket> | undefined
   readonly #tcp: ConnectionPool<TcpLease, Socket> | undefined
   readonly #siblings = new SiblingConnections()
+  readonly #tunnelDials = new TunnelDials(sharedTimers.clock)
   readonly #probes: Probes
   /** Probes the instances of a peer that have refused a connection. It is replaced together with `limits.instances`. */
   #instanceProbes: Probes | undefined
@@ -110,8 +112,8 @@ export class Upstream {
     this.#showTier()
     const [limits, timers] = isBehindGateways(plan.resource) ? [gatewayPoolLimits, gatewayTimers] : [{}, sharedTimers]
     const outageToleranceMs = () => parts.outageToleranceMs?.() ?? (this.#isLocalTcp ? linkLimits.localTcpToleranceMs : undefined)
-    const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection'], own = limits) =>
-      new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, staysWarm, connection }, own, timers)
+    const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection']) =>
+      new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, staysWarm, connection }, limits, timers)
     const sibling = <C extends Sibling & (Channel | MuxConnection | TcpSession)>(made: C, socket: Socket) => {
       this.#dialer.allowRenewal(socket, made)
       return this.#dialer.gateways ? this.#siblings.add(made, socket) : made
@@ -124,10 +126,7 @@ export class Upstream {
       )
     } else {
       const paths = { siblings: this.#siblings, hasOtherInstances: () => (this.#plan.instances ?? 1) > 1 }
-      this.#tcp = poolOf((socket, facts) => sibling(new TcpSession(socket, facts, timers, this.#dialer.gateways && paths), socket), {
-        ...limits,
-        ...tcpPoolLimits,
-      })
+      this.#tcp = poolOf((socket, facts) => sibling(new TcpSession(socket, facts, timers, this.#dialer.gateways && paths), socket))
     }
     this.#pool.setKey(this.#dialer.key)
     this.#followInstances()
@@ -280,9 +279,13 @@ export class Upstream {
     const taken = await this.#takeStream(hash)
     let { lease } = taken
     if (lease === undefined) {
-      const opened = await this.#dialer.dial(taken.first, hash)
-      if (opened.ok && alpnOf(opened.stream) === tcpMuxProtocol) lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
-      else {
+      const dial = this.#dialer.dial(taken.first, hash).then(opened => {
+        const isSession = opened.ok && alpnOf(opened.stream) === tcpMuxProtocol
+        if (isSession) lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
+        return isSession ? undefined : opened
+      })
+      const opened = await this.#tunnelDials.track(taken.first, dial)
+      if (opened !== undefined) {
         if (!opened.ok && this.#pool.mayUseAnyInstance(opened.failure)) ({ lease } = await this.#takeStream(undefined))
         if (lease === undefined) return this.#count(opened)
       }
@@ -297,11 +300,17 @@ export class Upstream {
     const tried = new Set<string>()
     while (dialer.multiplexesTcp() && tried.size < maxStreamAttempts) {
       const first = this.#pickForTunnel(tried, hash)
-      const take = () => first && this.#tcp!.takeForTunnel(first, this.#isLocalTcp ? 1 : (this.#plan.instances ?? 1))
+      const instances = this.#isLocalTcp || first?.keyed ? 1 : (this.#plan.instances ?? 1)
+      const take = () => first && this.#tcp!.takeForTunnel(first, instances)
       let lease = take()
       if (lease === undefined && dialer.cpuBudget) {
         await dialer.cpuBudget.awaitTurn()
         // A session may have opened meanwhile.
+        lease = take()
+      }
+      const joined = lease === undefined && first && this.#tunnelDials.join(first, instances)
+      if (joined) {
+        await joined
         lease = take()
       }
       if (lease?.connection.isQuiet && !this.#isLocalTcp) {

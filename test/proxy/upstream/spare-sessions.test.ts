@@ -4,7 +4,7 @@ import { Duplex } from 'node:stream'
 import t, { type Test } from 'tap'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import { ConnectionPool, type PoolGateways } from '../../../src/proxy/upstream/connection-pool.ts'
-import { tcpPoolLimits, gatewayPoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
+import { gatewayPoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { TcpSession, type TcpLease } from '../../../src/proxy/upstream/tcp-session.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { endpointAt } from '../../support/scenes/proxy-scene.ts'
@@ -25,7 +25,7 @@ function start(t: Test, gateways?: PoolGateways) {
       silent: (_, isSilent) => void silences.push(isSilent),
       connection: (socket, facts) => new TcpSession(socket, facts, timers, undefined),
     },
-    { ...tcpPoolLimits, ...(gateways && gatewayPoolLimits) },
+    gateways ? gatewayPoolLimits : {},
     timers,
   )
   t.teardown(() => pool.close())

@@ -41,8 +41,8 @@ export class HandleWriter {
     this.length += data.length
     if (isDirect && (typeof data === 'string' || data.length === 0)) return this.send(typeof data === 'string' ? data : '')
     for (let at = 0; at < data.length;) {
-      const block = this.last !== undefined && this.last.length < blockBytes ? this.last : this.addBlock()
-      const size = Math.min(data.length - at, blockBytes - block.length)
+      const block = this.last !== undefined && this.last.room > 0 ? this.last : this.addBlock(isDirect ? data.length : blockBytes)
+      const size = Math.min(data.length - at, block.room)
       if (typeof data === 'string') writeLatin1(block.bytes, data.slice(at, at + size), block.length)
       else block.bytes.set(size === data.length ? data : data.subarray(at, at + size), block.length)
       block.length += size
@@ -79,8 +79,8 @@ export class HandleWriter {
     this.length = 0
   }
 
-  private addBlock(): Block {
-    const block = Block.take()
+  private addBlock(wantedBytes: number): Block {
+    const block = Block.take(wantedBytes)
     if (this.last === undefined) this.first = block
     else this.last.next = block
     return (this.last = block)

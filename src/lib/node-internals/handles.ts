@@ -1,6 +1,7 @@
 /** The native handles below Node's sockets and servers, for the jobs that have no public API. */
 import { Socket, type AddressInfo, type SocketConstructorOpts } from 'node:net'
 import { getSystemErrorName } from 'node:util'
+import type { ReadSize } from './read-size.ts'
 
 /** The part of a handle that code outside this folder may use. */
 export interface Handle {
@@ -13,8 +14,11 @@ export interface Handle {
 export interface StreamHandle extends Handle {
   /** Node's own record of `readStart`. */
   reading: boolean
-  /** Must return undefined, or the process aborts. */
-  onread: (memory?: ArrayBuffer) => undefined
+  /** After `useUserBuffer`, it may return the buffer for the next read. Any other result than undefined aborts the process. */
+  onread: (memory?: ArrayBuffer) => Buffer | undefined
+  /** Set on a plain handle that reads into the shared buffer. */
+  readSize?: ReadSize
+  readonly bytesRead: number
   readStart(): number
   readStop(): number
   useUserBuffer(buffer: Buffer): void

@@ -8,6 +8,7 @@ import { getSystemErrorName } from 'node:util'
 import { streamHandleOf, systemError, type StreamHandle } from './handles.ts'
 import { HandleWriter, type WriterOwner } from './handle-writer.ts'
 import { beginRead, endRead, readBuffer } from './read-buffer.ts'
+import { ReadSize } from './read-size.ts'
 import { socketOptions, useSharedBuffer } from './socket-reads.ts'
 import { resetSocket } from './socket-reset.ts'
 import { streamBinding } from './stream-binding.ts'
@@ -59,6 +60,7 @@ export class RawSocket implements WriterOwner {
   bytesWritten = 0
   readonly handle: StreamHandle
   private readonly writer: HandleWriter
+  private readonly readSize: ReadSize
   private socket: Socket | undefined
   private nodeOnread: StreamHandle['onread'] | undefined
   private isReleased = false
@@ -91,7 +93,7 @@ export class RawSocket implements WriterOwner {
       handle.readStop()
       this.attach(socket)
     } else handle.onread = onRead
-    handle.useUserBuffer(readBuffer)
+    this.readSize = ReadSize.begin(handle)
     this.flow()
   }
 
@@ -242,8 +244,14 @@ export class RawSocket implements WriterOwner {
     return socket
   }
 
-  /** Called by the handle with the number of bytes in the shared buffer, or with an error code. */
-  handleRead(result: number): void {
+  /** Called by the handle with the number of bytes in the shared buffer, or with an error code. Returns the result of `onread`. */
+  handleRead(result: number): Buffer | undefined {
+    this.receive(result)
+    if (result < 0 || this.isReleased || this.destroyed) return undefined
+    return this.readSize.next(result, !this.paused && this.unread === undefined)
+  }
+
+  private receive(result: number): void {
     if (result > 0) {
       this.bytesRead += result
       if (this.onData !== undefined) {
@@ -335,6 +343,7 @@ export class RawSocket implements WriterOwner {
     this.writable = this.writableNeedDrain = false
     this.unread = this.onFinish = undefined
     this.writer.discard()
+    this.readSize.release()
   }
 
   private emitClose(): void {
@@ -347,8 +356,8 @@ export class RawSocket implements WriterOwner {
 
 const noAddress = { address: undefined, family: undefined, port: undefined } as unknown as Partial<AddressInfo>
 
-function onRead(this: OwnedHandle): undefined {
-  this.raw.handleRead(streamBinding!.streamBaseState[streamBinding!.kReadBytesOrError]!)
+function onRead(this: OwnedHandle): Buffer | undefined {
+  return this.raw.handleRead(streamBinding!.streamBaseState[streamBinding!.kReadBytesOrError]!)
 }
 
 function endReading(socket: Socket): void {

@@ -1,13 +1,16 @@
 /**
  * Delays the reads of a socket until its `FairScheduler` has time for them. This works below sockets and codecs, and so for every protocol.
- * At most two reads are held; further bytes stay in the kernel.
+ * At most two reads are held; further bytes stay in the kernel. A socket whose reads are small (read-size.ts) gets a large one in its turn,
+ * unless the small one has made its owner pause.
  */
+import { readSync } from 'node:fs'
 import { Socket } from 'node:net'
 import type { FairScheduler, Work } from '../time/fair-scheduler.ts'
 import { Block } from './block-pool.ts'
 import { streamHandleOf, type StreamHandle } from './handles.ts'
 import { RawSocket } from './raw-socket.ts'
 import { readBuffer } from './read-buffer.ts'
+import { smallReadBytes } from './read-size.ts'
 import { streamBinding } from './stream-binding.ts'
 
 export const readGateLimits = {
@@ -17,6 +20,8 @@ export const readGateLimits = {
   minSliceBytes: 256,
   /** A longer read is assumed to be part of a long body. */
   messageBytes: 8192,
+  /** While more sockets than this wait, a held read gets memory of its own size instead of a pooled block. */
+  pooledSockets: 32,
 } as const
 
 type GatedHandle = StreamHandle & { gate: ReadGate }
@@ -34,6 +39,12 @@ export function gateReads(socket: object, scheduler: FairScheduler): void {
   if ((handle._parent ?? handle).fd >= 0) (handle as GatedHandle).gate ??= new ReadGate(handle, scheduler)
 }
 
+/** Returns the bytes that were read from a socket and wait for its turn. */
+export function heldBytesOf(socket: object): number {
+  const handle = socket instanceof RawSocket ? socket.handle : streamHandleOf(socket)
+  return (handle as Partial<GatedHandle> | undefined)?.gate?.heldBytes ?? 0
+}
+
 interface HeldRead {
   bytes: Buffer
   block?: Block
@@ -44,6 +55,8 @@ interface HeldRead {
 /** Stands between a handle and its owner, which continues to set `onread` and to start and stop reading. */
 class ReadGate implements Work {
   listener: StreamHandle['onread']
+  /** Bytes that the gate has read itself, which the handle does not count. */
+  ownBytes = 0
   private readonly handle: StreamHandle
   private readonly native: StreamHandle
   private readonly scheduler: FairScheduler
@@ -54,6 +67,8 @@ class ReadGate implements Work {
   private isPausedByOwner = false
   private isStopped = false
   private hasEnded = false
+  /** After the held reads, the gate reads once more by itself. */
+  private hasMore = false
 
   constructor(handle: StreamHandle, scheduler: FairScheduler) {
     this.handle = handle
@@ -65,40 +80,65 @@ class ReadGate implements Work {
   }
 
   get hasStep(): boolean {
-    return this.held.length > 0 && !this.isPausedByOwner && (this.handle._parent ?? this.handle).fd >= 0
+    return (this.held.length > 0 || this.hasMore) && !this.isPausedByOwner && (this.handle._parent ?? this.handle).fd >= 0
+  }
+
+  get heldBytes(): number {
+    return this.held.reduce<number>((sum, each) => sum + (typeof each === 'number' ? 0 : each.bytes.length), 0)
+  }
+
+  get bytesRead(): number {
+    return (Reflect.get(this.native, 'bytesRead', this.handle) as number) + this.ownBytes
   }
 
   readStart(): number {
     this.isPausedByOwner = false
     if (this.held.length > 0) this.scheduler.enqueue(this)
-    if (this.held.length > 0 || this.hasEnded) return 0
+    if (this.held.length > 0 || this.hasMore || this.hasEnded) return 0
     this.isStopped = false
     return this.native.readStart.call(this.handle)
   }
 
   readStop(): number {
     this.isPausedByOwner = true
+    this.hasMore = false
     return this.stop()
   }
 
-  read(memory: ArrayBuffer | undefined): void {
-    const { scheduler, held } = this
+  /** Returns the result of `onread`. */
+  read(memory: ArrayBuffer | undefined): Buffer | undefined {
     const result = streamBinding!.streamBaseState[streamBinding!.kReadBytesOrError]!
-    if (result === 0) return
+    const size = this.handle.readSize
+    if (size) size.isGated = true
+    if (result !== 0) this.accept(result, memory)
+    if (size === undefined || result < 0 || (result >= smallReadBytes && this.handle.fd < 0)) return undefined
+    const isFilled = size.isFilledBy(result)
+    const next = size.choose(result, !this.isPausedByOwner)
+    if (isFilled && !size.isBulk && !size.isLimited && !this.isPausedByOwner) {
+      this.hasMore = true
+      this.stop()
+      this.scheduler.enqueue(this)
+    }
+    return next
+  }
+
+  private accept(result: number, memory: ArrayBuffer | undefined): void {
+    const { scheduler, held } = this
     if (result < 0) this.hasEnded = true
     if (scheduler.hasTime && held.length === 0 && result <= this.sliceBytes) {
       const startMs = scheduler.now()
       this.deliver(result, memory)
       return this.took(scheduler.charge(startMs))
     }
-    held.push(result < 0 ? result : hold(result, memory))
+    held.push(result < 0 ? result : hold(result, memory, scheduler.waitingCount <= readGateLimits.pooledSockets))
     // Do not stop reading after one short message: a client that awaits its response sends nothing more, so two system calls can be saved.
     if (held.length > 1 || result > readGateLimits.messageBytes) this.stop()
     scheduler.enqueue(this)
   }
 
   step(): void {
-    const next = this.held.shift()!
+    const next = this.held.shift()
+    if (next === undefined) return this.readMore()
     if (typeof next === 'number') return this.deliver(next, undefined)
     const { bytes, block, memory } = next
     const length = Math.min(bytes.length, this.sliceBytes)
@@ -117,6 +157,15 @@ class ReadGate implements Work {
     else if (ms < sliceMs / 2) this.sliceBytes = Math.max(this.sliceBytes, 2 * bytes)
   }
 
+  private readMore(): void {
+    const result = readNow(this.handle.fd, Math.min(this.sliceBytes, readBuffer.length))
+    this.hasMore = false
+    if (result < 0) this.hasEnded = true
+    else this.ownBytes += result
+    this.readStart()
+    if (result !== 0) this.deliver(result, undefined)
+  }
+
   private deliver(result: number, memory: ArrayBuffer | undefined): void {
     this.lastBytes = streamBinding!.streamBaseState[streamBinding!.kReadBytesOrError] = result
     this.listener.call(this.handle, memory)
@@ -128,15 +177,25 @@ class ReadGate implements Work {
   }
 }
 
-function hold(length: number, memory: ArrayBuffer | undefined): HeldRead {
+/** Reads into the shared buffer, and returns the length or an error code. At the end of the stream it returns 0, and the handle reports that end. */
+function readNow(fd: number, maxBytes: number): number {
+  try {
+    return readSync(fd, readBuffer, 0, maxBytes, null)
+  } catch (error) {
+    const { code, errno } = error as NodeJS.ErrnoException
+    return code === 'EAGAIN' ? 0 : errno!
+  }
+}
+
+function hold(length: number, memory: ArrayBuffer | undefined, mayUseBlock: boolean): HeldRead {
   if (memory) return { bytes: Buffer.from(memory, streamBinding!.streamBaseState[streamBinding!.kArrayBufferOffset], length), memory }
-  if (length <= readGateLimits.messageBytes) return { bytes: Buffer.from(readBuffer.subarray(0, length)) }
+  if (length <= readGateLimits.messageBytes || !mayUseBlock) return { bytes: Buffer.from(readBuffer.subarray(0, length)) }
   const block = Block.take()
   return { bytes: block.bytes.subarray(0, readBuffer.copy(block.bytes, 0, 0, length)), block }
 }
 
-function onRead(this: GatedHandle, memory?: ArrayBuffer): undefined {
-  this.gate.read(memory)
+function onRead(this: GatedHandle, memory?: ArrayBuffer): Buffer | undefined {
+  return this.gate.read(memory)
 }
 
 const overrides = Object.getOwnPropertyDescriptors({
@@ -145,6 +204,9 @@ const overrides = Object.getOwnPropertyDescriptors({
   },
   set onread(listener) {
     this.gate.listener = listener
+  },
+  get bytesRead() {
+    return this.gate.bytesRead
   },
   readStart() {
     return this.gate.readStart()

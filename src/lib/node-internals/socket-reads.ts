@@ -8,6 +8,7 @@ import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { onreadSlots, streamHandleOf } from './handles.ts'
 import { beginRead, endRead, isSharedBuffer, readBuffer, type SharedBufferReader } from './read-buffer.ts'
+import { ReadSize } from './read-size.ts'
 import { streamBinding } from './stream-binding.ts'
 
 /**
@@ -17,6 +18,14 @@ import { streamBinding } from './stream-binding.ts'
 export const socketOptions = { allowHalfOpen: true, noDelay: true, highWaterMark: 2 * readBuffer.length } as const
 
 const slots = onreadSlots()
+/** Node asks for the next buffer right after `onRead`, without naming the socket. */
+let nextBuffer: Buffer | undefined
+
+function takeNextBuffer(): Buffer {
+  const buffer = nextBuffer ?? readBuffer
+  nextBuffer = undefined
+  return buffer
+}
 
 /** Makes a socket read into the shared buffer. Must be called before anything was read from it. */
 export function useSharedBuffer<S extends Socket>(socket: S): S {
@@ -26,8 +35,12 @@ export function useSharedBuffer<S extends Socket>(socket: S): S {
   // reading its own bytes from it.
   const { _parent: below } = handle
   if (below?.constructor.name === 'JSStream') return socket
-  Object.assign(socket, { [slots.kBuffer]: true, [slots.kBufferGen]: () => readBuffer, [slots.kBufferCb]: onRead })
-  handle.useUserBuffer(readBuffer)
+  Object.assign(socket, { [slots.kBuffer]: true, [slots.kBufferGen]: takeNextBuffer, [slots.kBufferCb]: onRead })
+  if (below) handle.useUserBuffer(readBuffer)
+  else {
+    const size = ReadSize.begin(handle)
+    socket.once('close', () => size.release())
+  }
   return socket
 }
 
@@ -41,6 +54,7 @@ function onRead(this: Socket, length: number): boolean {
   // If no listener took the bytes, because there is none yet or earlier bytes are still queued, queue them to keep the order.
   const hasRoom = isTaken || this.push(Buffer.from(bytes))
   endRead()
+  nextBuffer = streamHandleOf(this)?.readSize?.next(length, hasRoom && !this.isPaused())
   return hasRoom
 }
 
@@ -58,6 +72,7 @@ export function readDirectly(socket: Duplex & SharedBufferReader, listener: (byt
         if (length <= 0) return usual.call(handle, memory)
         listener(beginRead(length))
         endRead()
+        return socket.destroyed ? undefined : handle.readSize?.next(length, !socket.isPaused())
       }
     }
     listener(bytes)

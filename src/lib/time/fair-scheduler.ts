@@ -43,6 +43,10 @@ export class FairScheduler {
     return this.spentMs < schedulerLimits.burstMs && this.waiting.size === 0
   }
 
+  get waitingCount(): number {
+    return this.waiting.size
+  }
+
   /** Charges the group for the time since `startMs`, and returns that time. */
   charge(startMs: number): number {
     const { pauseMs, maxChargeMs, burstMs } = schedulerLimits

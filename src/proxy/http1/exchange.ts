@@ -333,7 +333,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   private keepForReplay(buffer: Buffer, from: number, to: number): void {
     const { replay, upstream, request } = this
     if (upstream!.appUnreached === undefined) replay.forget()
-    else replay.append(buffer, from, to, request.contentLength, this.opened!.attempts)
+    else replay.append(buffer, from, to, request.contentLength, this.opened!.attempts, upstream!.stream.account)
   }
 
   private forwardRequest(buffer: Buffer, start: number, end: number): number {

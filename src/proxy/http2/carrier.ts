@@ -3,7 +3,7 @@ import type { RequestFields } from './fields.ts'
 import type { Http2Stream, StreamOwner } from './wire/stream.ts'
 
 export type CarrierStream = Pick<Http2Stream, 'sendData' | 'sendTrailers' | 'end' | 'reset' | 'expect' | 'consumed' | 'isBlocked'> &
-  Partial<Pick<Http2Stream, 'window'>>
+  Partial<Pick<Http2Stream, 'window' | 'session'>>
 
 export interface Carrier {
   /** The underlying byte stream. */

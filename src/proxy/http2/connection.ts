@@ -186,6 +186,12 @@ class Connection implements HttpConnection, SessionOwner, ExchangeOwner, Watched
     exchange.begin()
   }
 
+  get waitingBytes(): number {
+    let bytes = 0
+    for (const exchange of this.exchanges) bytes += exchange.waitingBytes
+    return bytes
+  }
+
   faulted(): void {
     this.countReset()
   }

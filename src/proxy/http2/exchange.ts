@@ -5,6 +5,7 @@
  */
 import { RequestAttempts, type AttemptEnd } from '../../mesh/balance/request-attempts.ts'
 import { ByteQueue } from '../io/byte-queue.ts'
+import { RetryCopy } from '../io/retry-copy.ts'
 import {
   denied,
   internalErrorFailure,
@@ -89,6 +90,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private responseEnded = false
   /** Body data that was not sent yet, or that is kept for a retry until the response begins or `replayBytes` is exceeded. */
   private readonly bufferedBody = new ByteQueue()
+  private readonly copy = new RetryCopy()
   private canReplay = true
   /** Body bytes for which the client's window was reopened. */
   private grantedBytes = 0
@@ -116,6 +118,11 @@ export class Exchange implements StreamOwner, AttemptOwner {
     this.hasBody = hasBody
     this.requestEnded = !hasBody
     this.startedAt = this.connectingAt = this.movedAt = owner.nowMs()
+  }
+
+  /** Body bytes that wait for a stream to the upstream. */
+  get waitingBytes(): number {
+    return this.attempt === undefined ? this.bufferedBody.length : 0
   }
 
   /** Authorizes the request and forwards it. */
@@ -532,13 +539,16 @@ export class Exchange implements StreamOwner, AttemptOwner {
   }
 
   private limitBuffer(): void {
-    if (this.outcome.requestBytes > this.limits.replayBytes && !this.request.attempts.keepsLargeBody()) this.discardBuffer()
+    const { requestBytes } = this.outcome
+    const fits = this.copy.growTo(requestBytes, this.attempt?.stream!.session?.account) && requestBytes <= this.limits.replayBytes
+    if (!fits && !this.request.attempts.keepsLargeBody()) this.discardBuffer()
   }
 
   /** Discards the buffered body. The request can no longer be repeated. */
   private discardBuffer(): void {
     this.canReplay = false
     this.bufferedBody.clear()
+    this.copy.release()
   }
 
   private finish(): void {

@@ -5,27 +5,34 @@
  */
 import { view } from '../../lib/node-internals/read-buffer.ts'
 
-/** Buffer sizes. `large` is the largest `flushBytes` of any protocol, plus room for the frames that exceed it in one turn. */
-const sizes = { small: 4 * 1024, large: 272 * 1024 } as const
-/** Most free buffers kept for reuse. */
-const maxFree = { small: 512, large: 32 } as const
+interface Pool {
+  readonly bytes: number
+  /** Most free buffers kept for reuse. */
+  readonly maxFree: number
+  readonly free: Batch[]
+}
 
-const freeSmall: Batch[] = []
-const freeLarge: Batch[] = []
+const small: Pool = { bytes: 4 * 1024, maxFree: 512, free: [] }
+/** Holds one read of a socket, and is used instead of `large` while memory is scarce. */
+const medium: Pool = { bytes: 80 * 1024, maxFree: 32, free: [] }
+/** Holds the largest `flushBytes` of any protocol, plus the frames that exceed it in one turn. */
+const large: Pool = { bytes: 272 * 1024, maxFree: 32, free: [] }
 
 export class Batch {
   /** Bytes filled. */
   length = 0
   readonly bytes: Buffer
   private readonly memory: ArrayBufferLike
+  private readonly pool: Pool
 
-  private constructor(size: number) {
-    this.bytes = Buffer.allocUnsafeSlow(size)
+  private constructor(pool: Pool) {
+    this.pool = pool
+    this.bytes = Buffer.allocUnsafeSlow(pool.bytes)
     this.memory = this.bytes.buffer
   }
 
-  static take(): Batch {
-    return freeLarge.pop() ?? freeSmall.pop() ?? new Batch(sizes.small)
+  static take(isScarce = false): Batch {
+    return (isScarce ? undefined : large.free.pop()) ?? small.free.pop() ?? new Batch(small)
   }
 
   get room(): number {
@@ -36,20 +43,19 @@ export class Batch {
     return view(this.memory, 0, this.length)
   }
 
-  /** Returns a large batch with the same content, which replaces this one. */
-  enlarged(): Batch {
-    if (this.bytes.length === sizes.large) return this
-    const large = freeLarge.pop() ?? new Batch(sizes.large)
-    large.length = this.bytes.copy(large.bytes, 0, 0, this.length)
+  /** Returns a larger batch with the same content, which replaces this one. Returns this one if it may not grow. */
+  enlarged(isScarce = false): Batch {
+    const pool = isScarce ? medium : large
+    if (this.bytes.length >= pool.bytes) return this
+    const larger = pool.free.pop() ?? new Batch(pool)
+    larger.length = this.bytes.copy(larger.bytes, 0, 0, this.length)
     this.giveBack()
-    return large
+    return larger
   }
 
   /** Returns the batch to the pool. Call it only once nothing reads from the batch any more. */
   giveBack(): void {
     this.length = 0
-    if (this.bytes.length === sizes.large) {
-      if (freeLarge.length < maxFree.large) freeLarge.push(this)
-    } else if (freeSmall.length < maxFree.small) freeSmall.push(this)
+    if (this.pool.free.length < this.pool.maxFree) this.pool.free.push(this)
   }
 }

@@ -2,13 +2,15 @@
  * Bounds the bytes that a process buffers for stalled readers, and divides that budget among the partners. An account is measured
  * periodically and after each `measureEveryBytes` that had to be queued, so that flowing calls cost nothing. When an account is full:
  *
- * 1. Its multiplexed and HTTP/2 sessions take no more data while they have some that waits for a reader.
+ * 1. Its multiplexed and HTTP/2 sessions take no more data while they have some that waits for a reader. Its tunnels read little at a
+ *    time, and its requests keep no copies for retries.
  * 2. Its new calls are refused, if it is one of the large accounts.
  * 3. Windows that were granted cannot be revoked. If they take the process to `hardFactor` times the budget, the largest account loses its
  *    largest connections.
  */
 import { ChurnSet } from '../../lib/collections/churn.ts'
 import { blockBytes } from '../../lib/node-internals/block-pool.ts'
+import { heldBytesOf } from '../../lib/node-internals/read-gate.ts'
 import { usableMemoryBytes } from '../../lib/usable-memory.ts'
 import { FairShare } from '../../mesh/balance/fair-share.ts'
 import type { ByteStream } from './byte-stream.ts'
@@ -21,13 +23,15 @@ export const bufferLimits = {
   measureEveryBytes: 1024 * 1024,
   /** A full account is refused new calls from this fraction of the budget on. A smaller one may be full only because of the others. */
   refusingFraction: 1 / 8,
+  /** The fraction of the budget that one account may use for copies of request bodies (retry-copy.ts). */
+  copiesFraction: 1 / 4,
   hardFactor: 2,
 }
 
 /** The most that the socket of a stalled reader has accepted before it pauses its source. */
 export const stalledWriterBytes = 2 * blockBytes
 
-/** A multiplexed or HTTP/2 session. */
+/** A multiplexed session, an HTTP/2 session or a tunnel. */
 export interface BufferingSession {
   readonly bufferedBytes: number
   /** Called after each measurement, so that the session starts or stops applying back-pressure. */
@@ -50,9 +54,14 @@ export function chargeSession(socket: object, session: BufferingSession): Buffer
   return known?.account
 }
 
+export function accountOf(socket: object): BufferAccount | undefined {
+  return connections.get(socket)?.account
+}
+
 function bytesOf({ socket, session }: Buffering): number {
   if (socket.destroyed) return 0
-  return session?.bufferedBytes ?? socket.writableLength + socket.readableLength + (socket.isPaused() ? stalledWriterBytes : 0)
+  const bytes = session?.bufferedBytes ?? socket.writableLength + socket.readableLength + (socket.isPaused() ? stalledWriterBytes : 0)
+  return bytes + heldBytesOf(socket)
 }
 
 export class BufferBudget {
@@ -87,6 +96,8 @@ export class BufferAccount implements Watched {
   isFull = false
   /** Bytes by which the receive windows of the account's streams have grown (link/stream-window.ts). */
   grownBytes = 0
+  /** Bytes of request bodies that are kept for retries. */
+  copiedBytes = 0
   readonly #budget: BufferBudget
   readonly #party: string
   readonly #connections = new ChurnSet<Buffering>()
@@ -99,6 +110,11 @@ export class BufferAccount implements Watched {
 
   get refusesCalls(): boolean {
     return this.isFull && this.bytes >= bufferLimits.budgetBytes * bufferLimits.refusingFraction
+  }
+
+  /** True if the account is full, and closing windows has not kept the process within the budget. */
+  get isOverBudget(): boolean {
+    return this.isFull && this.#budget.share.total > bufferLimits.budgetBytes
   }
 
   add(connection: Buffering): void {
@@ -139,7 +155,7 @@ export class BufferAccount implements Watched {
 
   #measure(): void {
     const wasFull = this.isFull
-    let bytes = 0
+    let bytes = this.copiedBytes
     for (const connection of this.#connections) bytes += bytesOf(connection)
     this.#queuedBytes = 0
     this.#setBytes(bytes)

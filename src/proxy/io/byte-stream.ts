@@ -2,8 +2,11 @@
  * A bidirectional byte stream: the common part of Node's sockets and the streams of proxy/mux. It flows from the first `data` listener
  * on, until it is paused.
  */
+import type { BufferAccount } from './buffer-budget.ts'
 
 export interface ByteStream {
+  /** The buffer account of the session that carries the stream. */
+  readonly account?: BufferAccount | undefined
   readonly destroyed: boolean
   /** `write` copies its bytes before it returns, so they may be in the shared read buffer (read-buffer.ts). */
   readonly copies?: boolean

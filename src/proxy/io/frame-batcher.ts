@@ -23,6 +23,15 @@ export interface BatchLimits {
  */
 const delay = { fromMessages: 1.3, weight: 1 / 8, maxTurns: 4 } as const
 
+/**
+ * While the connections of the process have more than `fromBytes` unsent, memory is scarce. Batches are then smaller, and writers wait
+ * sooner, which costs a bulk transfer some CPU.
+ */
+export const scarceLimits = { fromBytes: 4 * 1024 * 1024, maxUnsentBytes: 64 * 1024, flushBytes: 64 * 1024 }
+
+let unsentOfProcess = 0
+const isScarce = () => unsentOfProcess > scarceLimits.fromBytes
+
 export class FrameBatcher {
   /** Too many bytes are unsent: writers wait for `onRoom`. */
   congested = false
@@ -35,13 +44,15 @@ export class FrameBatcher {
   private readonly socket: Duplex
   private readonly writer: DirectWriter
   private readonly isEncrypted: boolean
-  private readonly limits: BatchLimits
+  private readonly usualLimits: BatchLimits
   private readonly onRoom: () => void
   /** Full batches, in order, before the one being filled. */
   private readonly full: Batch[] = []
   private batch: Batch | undefined
   private writing: Batch | undefined
   private scheduled = false
+  /** `pending` is part of `unsentOfProcess` until the connection closes. */
+  private isOpen: boolean
   /** State of the current batch: its number of messages now and one turn ago, and the turns that it has waited. */
   private messages = 0
   private messagesBefore = 0
@@ -53,8 +64,17 @@ export class FrameBatcher {
     this.socket = socket
     this.writer = new DirectWriter(socket, () => this.wrote())
     this.isEncrypted = 'encrypted' in socket
-    this.limits = limits
+    this.usualLimits = limits
     this.onRoom = onRoom
+    this.isOpen = !socket.destroyed
+    socket.once('close', () => {
+      if (this.isOpen) unsentOfProcess -= this.pending
+      this.isOpen = false
+    })
+  }
+
+  private get limits(): BatchLimits {
+    return isScarce() ? scarceLimits : this.usualLimits
   }
 
   /** Writes the current batch now. */
@@ -71,8 +91,8 @@ export class FrameBatcher {
 
   /** Returns a batch with room for `bytes` contiguous bytes, or an empty batch if none is that large. */
   protected batchFor(bytes: number): Batch {
-    let batch = (this.batch ??= Batch.take())
-    if (batch.room < bytes) batch = this.batch = batch.enlarged()
+    let batch = (this.batch ??= Batch.take(isScarce()))
+    if (batch.room < bytes) batch = this.batch = batch.enlarged(isScarce())
     if (batch.room >= bytes || batch.length === 0) return batch
     this.full.push(batch)
     this.batch = undefined
@@ -82,7 +102,7 @@ export class FrameBatcher {
   /** Called after writing into the batch. `messages` counts the messages, or last parts of them, that were added. */
   protected filled(batch: Batch, bytes: number, messages: number): void {
     batch.length += bytes
-    this.pending += bytes
+    this.addPending(bytes)
     this.messages += messages
     if (this.pending > this.limits.maxUnsentBytes) this.congested = true
     if (batch.length >= this.limits.flushBytes) this.flush()
@@ -100,6 +120,11 @@ export class FrameBatcher {
   private readonly flushAlone = (): void => {
     this.scheduled = false
     this.flush()
+  }
+
+  private addPending(bytes: number): void {
+    this.pending += bytes
+    if (this.isOpen) unsentOfProcess += bytes
   }
 
   private countBatch(): void {
@@ -137,7 +162,7 @@ export class FrameBatcher {
   private wrote(): void {
     const batch = this.writing!
     this.writing = undefined
-    this.pending -= batch.length
+    this.addPending(-batch.length)
     this.written += batch.length
     batch.giveBack()
     if (!this.scheduled && this.messages > 0) this.countBatch()

@@ -13,11 +13,12 @@ type Written = Pick<ByteStream, 'cork' | 'uncork' | 'copies' | 'coalesces' | 'wr
 
 /** A block that returns to the pool once all its bytes were written. */
 class BlockWrites {
-  private readonly block = Block.take()
+  private readonly block: Block
   private pending = 0
   private readonly owner: WriteCoalescer
 
-  constructor(owner: WriteCoalescer) {
+  constructor(owner: WriteCoalescer, wantedBytes: number) {
+    this.block = Block.take(wantedBytes)
     this.owner = owner
   }
 
@@ -27,7 +28,7 @@ class BlockWrites {
     const from = block.length
     block.length += bytes.copy(block.bytes, from, at)
     this.pending += 1
-    if (block.length === blockBytes) this.owner.detach(this)
+    if (block.room === 0) this.owner.detach(this)
     return block.bytes.subarray(from, block.length)
   }
 
@@ -67,7 +68,7 @@ export class WriteCoalescer {
     if (stream.copies === true) return stream.write(bytes)
     let more = true
     for (let at = 0; at < bytes.length;) {
-      const block = (this.block ??= new BlockWrites(this))
+      const block = (this.block ??= new BlockWrites(this, bytes.length))
       const piece = block.add(bytes, at)
       at += piece.length
       more = stream.write(piece, block.written)

@@ -103,7 +103,7 @@ export class MuxSession implements Watched, BufferingSession {
   private idleFrames = 0
   private idleSince = 0
   private unusedSince: number
-  private readonly account: BufferAccount | undefined
+  readonly account: BufferAccount | undefined
   /** The connection is not read, because its account is full and a stream has bytes that wait for their reader. */
   private isPaused = false
   private closed = false

@@ -3,7 +3,7 @@
  * bytes that the consumer has taken. A slow consumer therefore buffers at most one window.
  */
 import { EventEmitter } from 'node:events'
-import { stalledWriterBytes } from '../io/buffer-budget.ts'
+import { stalledWriterBytes, type BufferAccount } from '../io/buffer-budget.ts'
 import { ByteQueue } from '../io/byte-queue.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { readBuffer, slice } from '../../lib/node-internals/read-buffer.ts'
@@ -68,6 +68,10 @@ export class MuxStream extends EventEmitter implements ByteStream {
     this.id = id
     this.firstFlags = firstFlags
     this.window = new StreamWindow(session.tuner, id, initialWindow)
+  }
+
+  get account(): BufferAccount | undefined {
+    return this.session.account
   }
 
   get writable(): boolean {

@@ -335,6 +335,8 @@ export class Outbound {
         return resetStream(socket)
       }
       socket.once('close', release)
+      // Pausing a stream of HTTP/2 does not stop its connection, so the budget has to.
+      if (http2) partners.chargeBuffers(open.peer, socket)
       this.#accepted.count += 1
       countConnection?.(via)
       keepAlive(socket)
@@ -344,7 +346,7 @@ export class Outbound {
       connections.add(socket, this.#addressClients.add(socket, dialled, open, serveBy))
     }
     const onConnection = (socket: ClientSocket) => accept(socket, 'socket')
-    const common = { logger, sockets, plain: !http2 && ('raw' as const), onConnection }
+    const common = { logger, sockets, plain: http2 || ('raw' as const), onConnection }
     const spareAt = spareOf(listen)
     let bound: Promise<void> | undefined
     const bind = async () => {

@@ -121,9 +121,14 @@ export class PartnerLimits {
   /** Charges a connection with `peer`, and what it buffers, until it closes. Call it before a session is created on the socket. */
   charge(peer: string, socket: ByteStream): void {
     if (socket.destroyed) return
+    this.chargeBuffers(peer, socket)
+    this.holdDescriptor(peer, socket)
+  }
+
+  /** Like `charge`, for a connection whose descriptor `admitClient` has counted. */
+  chargeBuffers(peer: string, socket: ByteStream): void {
     const party = this.#partyOf(peer)
     if (party !== '') buffers.add(party, socket, () => this.#reportBuffers(peer))
-    this.holdDescriptor(peer, socket)
   }
 
   /** Local calls are outside the buffer budget, except in a shared process, where those of each service are a party of their own. */

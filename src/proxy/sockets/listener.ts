@@ -19,7 +19,7 @@ export interface ListenAddress {
 }
 
 /**
- * Set `plain` if the connections are read directly, not by TLS or HTTP/2. With `plain: 'raw'`, `onConnection` gets a `RawSocket` where
+ * Set `plain` if the connections are read directly, not by TLS or `node:http2`. With `plain: 'raw'`, `onConnection` gets a `RawSocket` where
  * possible.
  */
 type Accepting =

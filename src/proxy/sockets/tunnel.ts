@@ -13,6 +13,7 @@ import { resetStream } from '../io/reset-stream.ts'
 import { WriteCoalescer } from '../io/write-coalescer.ts'
 import { readAfterFailedWrite } from '../io/write-failure.ts'
 import { MuxStream } from '../mux/stream.ts'
+import { TunnelBuffers } from './tunnel-buffers.ts'
 
 /**
  * Timing of the reset in a tunnel with `lingers`. A reset discards what the kernel has not sent yet, so it is delayed until nothing was
@@ -83,6 +84,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
   }
   // V8 allocates an object literal's getter in the old generation, so one would retain both sides until a full garbage collection.
   const tunnel = { closed: false, destroy: () => close(undefined), drain }
+  const buffers = TunnelBuffers.of(left, right)
   for (const side of [left, right]) {
     const other = side === left ? right : left
     const reader: ByteStream & SharedBufferReader = side
@@ -103,7 +105,10 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
       if (verdict === 'refuse') return close(undefined)
       if (verdict === 'pass') screen = undefined
       lastMs = performance.now()
-      if (!writer.write(bytes)) side.pause()
+      if (!writer.write(bytes)) {
+        side.pause()
+        buffers?.account.queued(bytes.length)
+      }
       const waitMs = options.pace?.(bytes.length, side === left, lastMs) ?? 0
       if (waitMs < 1) return
       side.pause()

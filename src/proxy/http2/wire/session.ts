@@ -35,6 +35,8 @@ export interface Head {
 }
 
 export interface SessionOwner {
+  /** Server only: received bytes that no other session has queued yet. */
+  readonly waitingBytes?: number
   /** Server only: the client has opened a stream. It must get an owner or be reset before this returns. `end`: there is no body. */
   request?(stream: Http2Stream, head: Head, end: boolean): void
   /** Called when the other side announces how many concurrent streams it accepts. */
@@ -72,6 +74,9 @@ export class Http2Session implements FrameSink {
   readonly tuner: WindowTuner
   readonly account: BufferAccount | undefined
   private readonly role: 'client' | 'server'
+  /** The client is an app of this proxy. Its bytes are charged by the sessions to the partner, once those have them. */
+  private readonly servesApp: boolean
+  private isPaused = false
   private readonly owner: SessionOwner
   private readonly limits: WireLimits
   private readonly reader: FrameReader
@@ -95,6 +100,7 @@ export class Http2Session implements FrameSink {
   constructor(socket: Duplex, role: 'client' | 'server', limits: WireLimits, owner: SessionOwner, clock: Clock = systemClock) {
     this.socket = socket
     this.role = role
+    this.servesApp = role === 'server' && !('encrypted' in socket) && owner.waitingBytes !== undefined
     this.owner = owner
     this.limits = limits
     this.streamWindow = limits.streamWindowBytes
@@ -200,11 +206,20 @@ export class Http2Session implements FrameSink {
   }
 
   get bufferedBytes(): number {
-    return this.backlog + this.receiving.held
+    return this.servesApp ? this.owner.waitingBytes! + this.writer.pending : this.backlog + this.receiving.held
   }
 
+  /**
+   * An app may have thousands of connections, whose open windows exceed the budget, so those are paused too. That also delays the app's
+   * cancellations. A connection whose responses wait for a window update has to be read.
+   */
   reviewBackPressure(): void {
     this.receiving.reopen()
+    const isPaused = this.servesApp && this.account?.isOverBudget === true && this.receiving.held > 0 && this.sending.unsent === 0
+    if (isPaused === this.isPaused) return
+    this.isPaused = isPaused
+    if (isPaused) this.socket.pause()
+    else this.socket.resume()
   }
 
   // Called by streams.
@@ -245,6 +260,7 @@ export class Http2Session implements FrameSink {
   read(chunk: Buffer): void {
     this.reader.read(chunk)
     this.link.read(chunk.length)
+    if (this.account?.isOverBudget === true) this.reviewBackPressure()
   }
 
   // Called by the frame reader.

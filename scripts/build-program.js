@@ -23,7 +23,10 @@ const leavesOut = {
   server: otherCommands(['cli/commands/agent/agent.js']),
   proxy: otherCommands(['cli/commands/sidecar.js', 'cli/commands/gateway.js', 'cli/commands/run.js', 'cli/commands/pod-proxy.js']),
   commands: (_, path) => [...agent, ...dev, ...proxies, ...kubernetes].includes(path),
+  supervisor: () => false,
 }
+
+const entryOf = bundle => (bundle === 'supervisor' ? 'cli/commands/up/supervisor-main.js' : 'cli/main.js')
 
 /** Makes the file a function (`Bundle` in src/cli/code-cache.ts). Wrapping it at each start would copy its text. */
 const opening = `(typeof module === 'object' ? module : {}).exports = (function (require, __filename) {
@@ -68,7 +71,7 @@ export async function buildProgram(dist, commit) {
     const outfile = join(bin, 'program', `${name}.cjs`)
     await build({
       ...bundling,
-      entryPoints: [join(source, 'cli', 'main.js')],
+      entryPoints: [join(source, entryOf(name))],
       outfile,
       format: 'cjs',
       plugins: [...bundling.plugins, leaveOut(source, isLeftOut), installedLmdb],

@@ -7,6 +7,7 @@ import './node-version.ts'
 import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import { runCached, startedMs } from './code-cache.ts'
+import { stepsVariable } from './commands/up/steps-channel.ts'
 import { runProxy } from './proxy-runtime.ts'
 import { largeHeapGrowthPercent, mayTuneHeap, setGrowth } from './v8.ts'
 
@@ -27,8 +28,9 @@ const args = process.argv.slice(2)
 const command = args.find(arg => !arg.startsWith('-')) ?? ''
 // Help gets its own code cache. It runs little of a command's code, so a cache written by it would be of little use to the command.
 const isHelp = !/^[a-z-]+$/.test(command) || args.some(arg => /^--?h(?:elp)?$/.test(arg))
+const isSupervisor = args[0] === 'up' && args.some(arg => /^--?foreground$/.test(arg)) && process.env[stepsVariable] === undefined
 // If the command is not the first argument, the program loads all commands, and only the agent bundle has them all.
-const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : 'commands'
+const bundle = bundles.has(command) ? (bundles.get(args[0]!) ?? 'agent') : isSupervisor ? 'supervisor' : 'commands'
 const run = () => runCached(join(import.meta.dirname, 'program', `${bundle}.cjs`), isHelp ? `help-${bundle}` : command)
 if (bundles.get(command) === 'proxy')
   runProxy(run, { servesMany: command === 'gateway' || (command === 'sidecar' && args.some(arg => /^--?all$/.test(arg))) })

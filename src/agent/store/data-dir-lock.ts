@@ -46,7 +46,7 @@ const silenceMs = 10_000
 const endingMs = 1000
 
 /** Locks `dir`, which must exist. Throws `conflict` while a process (including this one) holds it. */
-export async function lockDataDir(dir: string, logger: Logger): Promise<DataDirLock> {
+export async function lockDataDir(dir: string, logger?: Logger): Promise<DataDirLock> {
   const path = join(dir, 'isthmus.lock')
   const spare = `${path}.spare`
   const describe = (_path: string, who: string) =>

@@ -9,7 +9,7 @@ import { createInterface } from 'node:readline'
 import { text } from 'node:stream/consumers'
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import type { Host, Role } from './host.ts'
+import type { HostDirectory, Role } from './host-directory.ts'
 
 export type ControlRequest =
   | { action: 'state' }
@@ -32,7 +32,7 @@ const replyMs = 180_000
 
 /** Returns undefined if the file system has no sockets. Commands then use signals, as with an earlier release. */
 export async function serveControl(
-  host: Host,
+  host: HostDirectory,
   answer: (request: ControlRequest) => Promise<ControlReply>,
 ): Promise<{ close(): void } | undefined> {
   const reply = async (line: string) => answer(JSON.parse(line) as ControlRequest)
@@ -56,7 +56,7 @@ export async function serveControl(
 }
 
 /** Returns undefined if no supervisor listens, or if it exits before it replies. */
-export async function askControl(host: Host, request: ControlRequest): Promise<ControlReply | undefined> {
+export async function askControl(host: HostDirectory, request: ControlRequest): Promise<ControlReply | undefined> {
   if (!existsSync(host.path('control', 'socket'))) return undefined
   const { path, release } = socketPath(host)
   const socket = connect({ path, timeout: replyMs })
@@ -71,7 +71,7 @@ export async function askControl(host: Host, request: ControlRequest): Promise<C
 }
 
 /** A path that is too long for a unix socket is reached through the descriptor of its directory. */
-function socketPath(host: Host): { path: string; release: () => void } {
+function socketPath(host: HostDirectory): { path: string; release: () => void } {
   const path = host.path('control', 'socket')
   if (Buffer.byteLength(path) <= maxPathBytes) return { path, release: () => {} }
   const fd = openSync(host.path('control'), 'r')

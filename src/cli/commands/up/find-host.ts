@@ -9,7 +9,7 @@ import { Host } from './host.ts'
 import { nodePath, programPath } from './installation.ts'
 import { type Supervised, supervisorOf } from './supervised.ts'
 import { hasSystemd, installedDirectory } from './systemd.ts'
-import { withoutHookUrls } from './notify.ts'
+import { withoutHookUrls } from './hook-arguments.ts'
 import { networkVariables } from './unit-environment.ts'
 
 export const dataDirFlag = [

@@ -12,15 +12,15 @@ import { isatty } from 'node:tty'
 import { MeshError } from '../../../lib/errors.ts'
 import { isDiskFull } from '../../../lib/host/full-disk.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
-import { silentLogger } from '../../../lib/log.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
-import { untilSignal } from '../../process/running.ts'
+import { untilSignal, type RunningCommand } from '../../process/running.ts'
 import { type ControlReply, type ControlRequest, serveControl } from './control-socket.ts'
-import { Host, roles, type Role } from './host.ts'
+import { HostDirectory, roles, type Role } from './host-directory.ts'
 import { nodePath } from './installation.ts'
-import { endNames, NamesKeeper } from './names/keeper.ts'
+import { mallocSettings } from './malloc-settings.ts'
+import type { NamesKeeper } from './names/keeper.ts'
 import type { Runner } from './runner.ts'
 import { demandStopped, inUseElsewhere, signal } from './supervised.ts'
 import { UserRunner } from './user-runner.ts'
@@ -30,19 +30,37 @@ const stopMs = { drain: 4000, gateway: 6000, sidecars: 6000, agent: 3000 }
 /** Variables that would lead a child to another agent, or let it speak to the supervisor's service manager. */
 const foreignVariable = /^(?:(?:ISTHMUS|CONSUL)_(?:HTTP_|CAPATH|CLIENT_|TLS_|PARTITION)|NOTIFY_SOCKET|LISTEN_)/
 
+/** The names are loaded on demand, because most hosts have none. */
+const loadNames = () => import('./names/keeper.ts')
+const programOfChildren = () => resolve(process.argv[1]!)
+
+/** Node does not inherit the ignored SIGHUP of nohup, but nohup also takes the output off the terminal. */
+export const isDetached = () => !isatty(1) && !isatty(2)
+
+/** Writes the files by which other commands find the supervisor with this pid, and the program that it starts. */
+export function announceSupervisor(host: HostDirectory, pid: number): void {
+  try {
+    host.write('supervisor', processIdentity(pid), 0o644)
+    host.write('supervisor.paths', `${nodePath()}\n${programOfChildren()}\n`, 0o644)
+  } catch (error) {
+    // The lock names that process, too.
+    if (!isDiskFull(error)) throw error
+  }
+}
+
 export class Foreground extends UserRunner implements Runner {
   readonly isSupervisor = true
   readonly hasRoot = process.getuid?.() === 0
   /** Resolves once the children have ended. */
   readonly #left: Promise<void>
-  readonly #host: Host
+  readonly #host: HostDirectory
   readonly #context: CliContext
   readonly #children = new Map<Role, ChildProcess>()
   /** The processes that were asked to exit. */
   readonly #ended = new WeakSet<ChildProcess>()
   readonly #ready = new Set<Role>()
   readonly #node = nodePath()
-  readonly #program = resolve(process.argv[1]!)
+  readonly #program = programOfChildren()
   #onLeft = () => {}
   #lock: DataDirLock | undefined
   #socket: { close(): void } | undefined
@@ -52,7 +70,7 @@ export class Foreground extends UserRunner implements Runner {
   /** Other commands wait while this is true. */
   #isStarting = true
 
-  constructor(host: Host, context: CliContext) {
+  constructor(host: HostDirectory, context: CliContext) {
     super()
     this.#host = host
     this.#context = context
@@ -67,7 +85,7 @@ export class Foreground extends UserRunner implements Runner {
   async claim(): Promise<void> {
     const host = this.#host
     host.makeDirectory('control', 0o700)
-    this.#lock = await lockDataDir(host.path('control'), silentLogger()).catch((error: unknown) => {
+    this.#lock = await lockDataDir(host.path('control')).catch((error: unknown) => {
       throw error instanceof MeshError && error.code === 'conflict' ? inUseElsewhere(host) : error
     })
     await demandStopped(host)
@@ -80,21 +98,19 @@ export class Foreground extends UserRunner implements Runner {
     const supervise = async (stopped: AbortSignal) => {
       stopped.addEventListener('abort', () => void this.stop())
       await start(stopped)
-      this.#isStarting = false
-      return { stop: () => this.stop(), left: this.#left }
+      return this.started()
     }
-    // Node does not inherit the ignored SIGHUP of nohup, but nohup also takes the output off the terminal.
-    await untilSignal(supervise, { isService: !isatty(1) && !isatty(2) }).finally(() => this.stop())
+    await untilSignal(supervise, { isService: isDetached() }).finally(() => this.stop())
+  }
+
+  /** Call this after the steps of `up`. Other commands are answered from then on. */
+  started(): RunningCommand {
+    this.#isStarting = false
+    return { stop: () => this.stop(), left: this.#left }
   }
 
   install(): void {
-    try {
-      this.#host.write('supervisor', processIdentity(process.pid), 0o644)
-      this.#host.write('supervisor.paths', `${this.#node}\n${this.#program}\n`, 0o644)
-    } catch (error) {
-      // The lock names this process, too.
-      if (!isDiskFull(error)) throw error
-    }
+    announceSupervisor(this.#host, process.pid)
   }
 
   isRunning(role: Role): boolean {
@@ -114,10 +130,13 @@ export class Foreground extends UserRunner implements Runner {
   }
 
   async keepNames(isWanted: boolean): Promise<void> {
-    if (isWanted && !this.#stopping) this.#names ??= new NamesKeeper(this.#host.directory, text => this.#context.stderr.write(`${text}\n`))
-    if (isWanted) return
-    this.#names?.stop()
-    this.#names = undefined
+    if (isWanted) {
+      const { NamesKeeper } = await loadNames()
+      if (!this.#stopping) this.#names ??= new NamesKeeper(this.#host.directory, text => this.#context.stderr.write(`${text}\n`))
+    } else {
+      this.#names?.stop()
+      this.#names = undefined
+    }
   }
 
   stop(): Promise<void> {
@@ -129,8 +148,11 @@ export class Foreground extends UserRunner implements Runner {
     // While a connection delays the exit of the sidecars, they still need the gateway for new calls.
     for (const role of roles.toReversed()) await this.#end(role)
     const purges = this.#purges || host.read('purge') === processIdentity(process.pid)
-    this.#names?.stop()
-    if (this.#names) endNames(host.directory, purges ? 'remove' : 'close', text => this.#context.stderr.write(`Warning: ${text}\n`))
+    if (this.#names) {
+      this.#names.stop()
+      const { endNames } = await loadNames()
+      endNames(host.directory, purges ? 'remove' : 'close', text => this.#context.stderr.write(`Warning: ${text}\n`))
+    }
     this.#socket?.close()
     if (purges) host.remove()
     if (host.read('supervisor') === processIdentity(process.pid)) rmSync(host.path('supervisor'))
@@ -153,9 +175,9 @@ export class Foreground extends UserRunner implements Runner {
   #spawn(role: Role): void {
     if (this.#stopping || this.#children.has(role)) return
     // Another `isthmus up` may have changed the settings.
-    const host = new Host(this.#host.directory)
+    const host = new HostDirectory(this.#host.directory)
     const inherited = Object.entries(this.#context.env).filter(([name]) => !foreignVariable.test(name))
-    const env = { ...Object.fromEntries(inherited), ISTHMUS_HTTP_ADDR: host.agentUrl, ISTHMUS_CACERT: host.caFile }
+    const env = { ...mallocSettings, ...Object.fromEntries(inherited), ISTHMUS_HTTP_ADDR: host.agentUrl, ISTHMUS_CACERT: host.caFile }
     const args = [...host.arguments(role), '--log-level', 'warn', ...(role === 'agent' ? [] : ['--drain-time', `${stopMs.drain}ms`])]
     const child = spawn(this.#node, [this.#program, ...args], { env, detached: true, stdio: ['ignore', 'pipe', 'pipe', 'ipc'] })
     // The shell's input ends when this process does.

@@ -7,6 +7,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { notifyTestPath, type AgentProblem } from '../../../wire/status.ts'
 import { readTextValue } from '../../command.ts'
 import { completeSummary } from '../top/top.ts'
+import { hideHookUrls, hooks } from './hook-arguments.ts'
 import { hookFile } from './host.ts'
 import type { Phases, Up } from './step.ts'
 
@@ -17,8 +18,6 @@ export interface NotifyFlags {
   notifyTest?: boolean
 }
 
-const hooks = ['notify', 'heartbeat'] as const
-
 export function withNotifyFlags(command: Command): Command {
   return command
     .option('--notify <url>', 'post to this webhook when a problem begins or ends; @FILE keeps the URL out of the process list')
@@ -26,12 +25,6 @@ export function withNotifyFlags(command: Command): Command {
     .option('--heartbeat <url>', 'request this URL every minute, so that an outside monitor notices a dead host; also @FILE')
     .option('--no-heartbeat', 'stop the heartbeat, and delete the URL')
     .option('--notify-test', 'send a test message and a heartbeat, and fail unless problems would be posted')
-}
-
-/** Returns command-line arguments without the URLs of these flags. */
-export function withoutHookUrls(args: readonly string[]): string[] {
-  const isHookFlag = (arg = '') => hooks.some(hook => arg.split('=')[0] === `--${hook}`)
-  return args.map((arg, i) => (isHookFlag(arg) || isHookFlag(args[i - 1]) ? arg.replace(/https?:.*/is, 'URL') : arg))
 }
 
 export async function notifyStep({ host, flags, context, warn, fail }: Up<NotifyFlags>): Promise<Phases> {
@@ -45,8 +38,7 @@ export async function notifyStep({ host, flags, context, warn, fail }: Up<Notify
     if (!host.settings[hook] || host.read(hookFile(hook)) !== url) given.set(hook, url)
     host.settings[hook] = true
   }
-  // The title replaces the arguments in the process list, where `up --foreground` would show them for as long as it runs.
-  if (withoutHookUrls(process.argv).some((arg, i) => arg !== process.argv[i])) process.title = 'isthmus up'
+  hideHookUrls()
   if (flags.notifyTest && !hooks.some(hook => host.settings[hook])) throw new UserError('This host has no webhook. Add --notify URL.')
   return {
     async install() {

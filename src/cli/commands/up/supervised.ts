@@ -7,7 +7,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { connectError, poll } from '../../poll.ts'
 import { interruptible } from '../../process/interruption.ts'
 import { type ControlReply, type ControlRequest, askControl } from './control-socket.ts'
-import { type Host, type Role, roles } from './host.ts'
+import { type HostDirectory, type Role, roles } from './host-directory.ts'
 import { programDigest, programPath } from './installation.ts'
 import type { Runner } from './runner.ts'
 import { UserRunner } from './user-runner.ts'
@@ -18,14 +18,14 @@ const orphansMs = 8000
 export abstract class Supervised extends UserRunner implements Runner {
   readonly isSupervisor = false
   readonly run = interruptible
-  protected readonly host: Host
+  protected readonly host: HostDirectory
   readonly #keptNames: boolean
   /** True if the supervisor runs in another container, where this process may not reach the agent. */
   isElsewhere = false
   /** Undefined if the supervisor cannot be asked to keep the names. */
   protected supervisorHasRoot: boolean | undefined
 
-  constructor(host: Host) {
+  constructor(host: HostDirectory) {
     super()
     this.host = host
     this.#keptNames = host.settings.dns?.isHostWide === true
@@ -64,7 +64,7 @@ export abstract class Supervised extends UserRunner implements Runner {
 }
 
 /** Returns the supervisor of the host, after waiting for the end of its start. */
-export async function supervisorOf(host: Host): Promise<Supervised | undefined> {
+export async function supervisorOf(host: HostDirectory): Promise<Supervised | undefined> {
   const state = await askControl(host, { action: 'state' })
   if (state) return state.hasStopped ? undefined : new BySocket(host, state)
   return supervisorPid(host) ? new BySignals(host) : undefined
@@ -73,7 +73,7 @@ export async function supervisorOf(host: Host): Promise<Supervised | undefined> 
 class BySocket extends Supervised {
   #running: Role[]
 
-  constructor(host: Host, { running, realm, hasRoot }: ControlReply) {
+  constructor(host: HostDirectory, { running, realm, hasRoot }: ControlReply) {
     super(host)
     this.#running = running
     this.supervisorHasRoot = hasRoot
@@ -130,7 +130,7 @@ class BySignals extends Supervised {
   }
 }
 
-function supervisorPid(host: Host): number | undefined {
+function supervisorPid(host: HostDirectory): number | undefined {
   const text = host.read('supervisor')
   const named = Number.parseInt(text)
   // A supervisor that has started on a full disk has only its lock.
@@ -139,7 +139,7 @@ function supervisorPid(host: Host): number | undefined {
 }
 
 /** Compares the directory that the process names, because a copy of a running host's directory has the original's pid files. */
-function verifiedPid(host: Host, role: Role): number | undefined {
+function verifiedPid(host: HostDirectory, role: Role): number | undefined {
   const pid = host.pid(role)
   const named = / --pid-file (.*)\/pid\b/.exec(commandLineOf(pid))?.[1] ?? ''
   return existsSync(named) && realpathSync(named) === realpathSync(host.path(role)) ? pid : undefined
@@ -156,14 +156,14 @@ function commandLineOf(pid: number): string {
   }
 }
 
-export function inUseElsewhere({ directory }: Host, holder = 'another "isthmus up"'): UserError {
+export function inUseElsewhere({ directory }: HostDirectory, holder = 'another "isthmus up"'): UserError {
   return new UserError(
     `${directory} is in use by ${holder}, so calls may pass. Run this command as its user and in its container, or stop it first.`,
   )
 }
 
 /** Throws if a process of the host runs, also in another container or on another machine. It writes nothing, so it works on a full disk. */
-export async function demandStopped(host: Host): Promise<void> {
+export async function demandStopped(host: HostDirectory): Promise<void> {
   let holder: string | undefined
   const hasEnded = async () => {
     const pid = roles.map(role => verifiedPid(host, role)).find(Boolean)

@@ -4,6 +4,7 @@ import { systemAgentHome } from '../../../lib/host/own-agents.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import type { Host, Part, Role } from './host.ts'
 import { isHidden } from './installation.ts'
+import { mallocSettings } from './malloc-settings.ts'
 
 /** The first line of a unit, before the data directory. Only a unit with this line is ever replaced or removed. */
 export const unitMark = '# Written by "isthmus up" for '
@@ -66,6 +67,9 @@ StartLimitIntervalSec=0
 Type=notify
 NotifyAccess=all
 ${isAgent ? 'RuntimeDirectory=isthmus' : `Environment=ISTHMUS_HTTP_ADDR=${host.agentUrl} ISTHMUS_CACERT=${systemAgentHome}/ca.pem`}
+Environment=${Object.entries(mallocSettings)
+    .map(([name, value]) => `${name}=${value}`)
+    .join(' ')}
 EnvironmentFile=-${host.path('environment')}
 ExecStart=${words([node, program, ...host.arguments(role)])}
 ExecReload=/bin/sh -c 'kill -${isAgent ? 'HUP' : 'USR2'} $MAINPID'

@@ -22,6 +22,7 @@ import { dnsStep } from './names/dns-step.ts'
 import { endNames } from './names/keeper.ts'
 import { type NotifyFlags, notifyStep, withNotifyFlags } from './notify.ts'
 import { operationStep, parseListenAddress, withOperationFlags } from './operation.ts'
+import { followSupervisor, ParentSupervisor } from './parent-supervisor.ts'
 import { publicAddressStep, reachText } from './public-address.ts'
 import type { Runner } from './runner.ts'
 import { type SettingFlags, settingsStep } from './settings.ts'
@@ -74,10 +75,11 @@ export function registerUp(program: Command, context: CliContext): void {
   withNotifyFlags(withOperationFlags(command))
     .option(...dataDirFlag)
     .action(async (flags: Flags) => {
+      const hasParent = followSupervisor()
       const { host, supervisor } = await findHost(flags, context)
       if (supervisor?.isElsewhere) throw inUseElsewhere(host, 'another container')
       supervisor?.demandSameRelease()
-      const runner = supervisor ?? chooseRunner(host, flags, context)
+      const runner = supervisor ?? chooseRunner(host, flags, context, hasParent)
       host.refuseForeignFiles()
       await runner.run(async stopped =>
         say(context, await whileStarting(context.env['HOME'], () => runSteps(host, runner, flags, context, stopped))),
@@ -85,9 +87,9 @@ export function registerUp(program: Command, context: CliContext): void {
     })
 }
 
-function chooseRunner(host: Host, { foreground }: Flags, context: CliContext): Runner {
+function chooseRunner(host: Host, { foreground }: Flags, context: CliContext, hasParent: boolean): Runner {
   if (foreground && installedDirectory() === host.directory) throw new UserError('systemd runs this host. Leave out --foreground.')
-  if (foreground) return new Foreground(host, context)
+  if (foreground) return hasParent ? new ParentSupervisor(host) : new Foreground(host, context)
   if (!hasSystemd()) throw new UserError('This host does not run systemd. Add --foreground, and keep the command running.')
   demandRoot('To run without root, add --foreground. ')
   const systemd = new Systemd(host, context)

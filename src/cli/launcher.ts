@@ -8,6 +8,7 @@ import { existsSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import { runCached, startedMs } from './code-cache.ts'
 import { stepsVariable } from './commands/up/steps-channel.ts'
+import { compactWhenIdle } from './idle-collection.ts'
 import { runProxy } from './proxy-runtime.ts'
 import { largeHeapGrowthPercent, mayTuneHeap, setGrowth } from './v8.ts'
 
@@ -36,4 +37,7 @@ if (bundles.get(command) === 'proxy')
   runProxy(run, { servesMany: command === 'gateway' || (command === 'sidecar' && args.some(arg => /^--?all$/.test(arg))) })
 else run()
 // This timer must follow that of the code cache, which is valid only for V8's initial flags.
-if (command === 'agent' && mayTuneHeap()) setTimeout(() => setGrowth(largeHeapGrowthPercent()), startedMs).unref()
+if (command === 'agent' && mayTuneHeap()) {
+  setTimeout(() => setGrowth(largeHeapGrowthPercent()), startedMs).unref()
+  compactWhenIdle()
+}

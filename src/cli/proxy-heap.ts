@@ -6,8 +6,8 @@
  * memory. Instead, one collection of the still empty heap sets a higher limit, and keeps the memory reducer from starting. After the next
  * full collection, V8's defaults apply again.
  */
-import { runInNewContext } from 'node:vm'
 import { startedMs } from './code-cache.ts'
+import { type Collect, collector, idleMeter } from './idle-collection.ts'
 import { largeHeapGrowthPercent, mayTuneHeap, setGrowth, v8 } from './v8.ts'
 
 const mebibyte = 2 ** 20
@@ -19,8 +19,6 @@ const smallHeapBytes = 32 * mebibyte
 /** V8 does not count the native memory of TLS contexts and sockets. This much growth of the process ends the postponement. */
 const maxGrowthBytes = 80 * mebibyte
 const minMemoryLimitBytes = 256 * mebibyte
-/** A proxy is idle if it uses less CPU than this in such a period. Health checks and heartbeats alone can take half of it. */
-const idle = { seconds: 20, cpuMicros: 200_000 } as const
 
 /** A Node without a start-up snapshot has scheduled its memory reducer before the launcher runs. Node 20 has no flag that stops it. */
 const stopsReducer = () => parseInt(process.versions.node) >= 22 && !Reflect.get(process.config.variables, 'node_use_node_snapshot')
@@ -60,14 +58,12 @@ export function postponeCollection({ servesMany }: { servesMany: boolean }): Pro
 }
 
 interface Postponed {
-  collect(options?: { type: 'minor' } | { type: 'major'; flavor: 'last-resort' }): void
+  collect: Collect
   hasCollected(): boolean
 }
 
 function raiseLimit(): Postponed {
-  v8().setFlagsFromString('--expose-gc')
-  const collect = runInNewContext('gc') as Postponed['collect']
-  v8().setFlagsFromString('--no-expose-gc')
+  const collect = collector()
   setGrowth(firstGrowthPercent)
   collect()
   setGrowth(0)
@@ -83,11 +79,10 @@ function watchHeap(postponed: Postponed, growthPercent: number): void {
     const isSmall = !postponed.hasCollected() && v8().getHeapStatistics().used_heap_size < smallHeapBytes
     setGrowth(isSmall ? heldGrowthPercent : growthPercent)
   }
-  const cpuBySecond: number[] = []
+  const measureIdle = idleMeter()
   const maxResidentBytes = peakBytes() + maxGrowthBytes
   const timer = setInterval(() => {
-    const { user, system } = process.cpuUsage()
-    const isIdle = cpuBySecond.push(user + system) > idle.seconds && user + system - cpuBySecond.shift()! < idle.cpuMicros
+    const isIdle = measureIdle()
     const isLarge = peakBytes() > maxResidentBytes
     if (!isIdle && !isLarge && !postponed.hasCollected()) return holdLimit()
     clearInterval(timer)

@@ -63,7 +63,7 @@ const calls = ['proxy/calls', 'proxy/tcp-endings']
 
 /** Raw sockets use Node's internals, and a mismatch can abort the process. See `newestTestedNode` in src/lib/node-internals/stream-binding.ts. */
 function smokeTests() {
-  const rawSockets = ['lib/raw-socket', 'lib/direct-writer']
+  const rawSockets = ['lib/raw-socket', 'lib/direct-writer', 'lib/read-size']
   const onNode = (variant, ...more) => {
     if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-runtime'), ...more]
     skippedSteps.push(`the smoke tests on ${variant}: needs ${variant.toUpperCase()}_BIN or micromamba`)

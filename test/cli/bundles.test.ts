@@ -11,12 +11,13 @@ const unwanted = {
   commands: /agent\/server-agent|proxy\/proxy-base|grpc-js/,
   proxy: /src\/agent\/agent\.ts|commands\/kv|grpc-js|lmdb/,
   server: /proxy\/proxy-base|commands\/up\/up/,
+  supervisor: /commander|pino|api-client|commands\/up\/(?:up|host)\.ts/,
   agent: /zod\/v4\/locales\/de/,
 }
 
 for (const [bundle, pattern] of Object.entries(unwanted)) {
   const sources = sourcesOf(bundle)
-  t.ok(sources.some(each => each.endsWith('cli/main.ts')))
+  t.ok(sources.some(each => each.endsWith('main.ts')))
   t.same(
     sources.filter(each => pattern.test(each)),
     [],

@@ -4,6 +4,10 @@ import { connect as connectHttp2 } from 'node:http2'
 import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
 import t, { type Test } from 'tap'
 import { useSharedBuffer } from '../../src/lib/node-internals/socket-reads.ts'
+import { toRawSocket } from '../../src/lib/node-internals/raw-socket.ts'
+import { readSizeOf } from '../../src/lib/node-internals/read-size.ts'
+import { defaultHttp1Limits } from '../../src/proxy/http1/limits.ts'
+import { ReplayBuffer } from '../../src/proxy/http1/replay-buffer.ts'
 import { defaultWireLimits } from '../../src/proxy/http2/wire/limits.ts'
 import { Http2Session } from '../../src/proxy/http2/wire/session.ts'
 import type { Http2Stream } from '../../src/proxy/http2/wire/stream.ts'
@@ -11,7 +15,9 @@ import { BufferBudget, bufferLimits } from '../../src/proxy/io/buffer-budget.ts'
 import { initialWindow } from '../../src/proxy/mux/frames.ts'
 import { MuxSession } from '../../src/proxy/mux/session.ts'
 import type { MuxStream } from '../../src/proxy/mux/stream.ts'
+import { openTunnel } from '../../src/proxy/sockets/tunnel.ts'
 import { setLimits } from '../support/limits.ts'
+import { tcpPair } from '../support/network/socket-pair.ts'
 import { eventually } from '../support/until.ts'
 
 const mebibyte = 1024 * 1024
@@ -123,4 +129,82 @@ t.test('stalled readers close the window of an HTTP/2 connection', async t => {
     return received === streamCount * body.length
   })
   t.pass('everything arrives once the readers continue')
+})
+
+t.test("an app's HTTP/2 connections are paused if their open windows exceed the budget", async t => {
+  const { budget, pair, staysFull } = scene(t)
+  const unread = new Map<Http2Stream, number>()
+  const request = (stream: Http2Stream) => {
+    const data = (bytes: Buffer) => void unread.set(stream, (unread.get(stream) ?? 0) + bytes.length)
+    stream.owner = { data, headers() {}, sent() {}, closed() {} }
+  }
+  const pairs = await Promise.all(Array.from({ length: streamCount }, () => pair('acme')))
+  for (const { near, far } of pairs) {
+    const server: Http2Session = new Http2Session(near, 'server', defaultWireLimits, {
+      request,
+      closed() {},
+      get waitingBytes() {
+        return server.receiving.held
+      },
+    })
+    const client = connectHttp2('http://localhost', { createConnection: () => far }).on('error', () => {})
+    client
+      .request({ ':method': 'POST' })
+      .on('error', () => {})
+      .write(body)
+  }
+  await staysFull('acme')
+  t.ok(budget.share.total < 1.5 * budgetBytes, `the process stays near the budget, with ${budget.share.total} bytes`)
+  let received = 0
+  await eventually(() => {
+    for (const [stream, length] of unread) {
+      unread.delete(stream)
+      received += length
+      stream.consumed(length)
+    }
+    return received === streamCount * body.length
+  })
+  t.pass('everything arrives once the readers continue')
+})
+
+t.test('copies of request bodies are charged, and given up beyond their part of the budget', async t => {
+  const { budget, pair } = scene(t)
+  await pair('acme')
+  const account = budget.accounts.get('acme')!
+  const copy = (bytes: number) => {
+    const replay = new ReplayBuffer(defaultHttp1Limits)
+    replay.append(body, 0, bytes, -1, undefined, account)
+    return replay
+  }
+  const all = Array.from({ length: 100 }, () => copy(defaultHttp1Limits.replayBytes))
+  const keptBytes = all.filter(each => each.isWhole).length * defaultHttp1Limits.replayBytes
+  t.equal(keptBytes, budgetBytes * bufferLimits.copiesFraction, 'the first ones are kept')
+  await eventually(() => account.bytes === keptBytes)
+  t.ok(copy(1000).isWhole, 'a small body is still kept')
+  for (const each of all) each.forget()
+  t.equal(account.copiedBytes, 0, 'the end of a request frees its part')
+})
+
+t.test('the tunnels of a full account read little at a time, and lose nothing', async t => {
+  const { budget } = scene(t)
+  setLimits(t, bufferLimits, { budgetBytes: 128 * 1024, hardFactor: Infinity })
+  // This exceeds what the kernel buffers.
+  const upload = Buffer.alloc(24 * mebibyte)
+  const open = async () => {
+    const [local, remote] = [await tcpPair(t), await tcpPair(t)]
+    const [left, right] = [toRawSocket(useSharedBuffer(local.far)), toRawSocket(useSharedBuffer(remote.near))]
+    budget.add('acme', right, () => {})
+    openTunnel(left, right, { idleMs: Infinity })
+    for (const each of [local.near, remote.far]) each.on('error', () => {})
+    return { sender: local.near, left, right, reader: remote.far }
+  }
+  const first = [await open(), await open()]
+  for (const { sender } of first) sender.write(upload)
+  await eventually(() => first.every(({ left }) => left.isPaused()) && budget.accounts.get('acme')!.isFull)
+  const late = await open()
+  t.ok(readSizeOf(late.left)!.isLimited, 'a further tunnel has small reads')
+  let received = 0
+  for (const { reader } of first) reader.on('data', (bytes: Buffer) => (received += bytes.length))
+  await eventually(() => received === first.length * upload.length && !readSizeOf(late.left)!.isLimited)
+  t.pass('the limit ends when the readers have continued')
 })

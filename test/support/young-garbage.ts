@@ -3,6 +3,8 @@ import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 
 setFlagsFromString('--expose-gc')
+// V8 allocates a literal in the old generation once many of its objects have lived long. Earlier tests of the process would cause that.
+setFlagsFromString('--no-allocation-site-pretenuring')
 const collect = runInNewContext('gc') as (options?: { type: 'minor' }) => void
 const totalBytes = 16 << 20
 

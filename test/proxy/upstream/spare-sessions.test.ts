@@ -4,8 +4,8 @@ import { Duplex } from 'node:stream'
 import t, { type Test } from 'tap'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import { ConnectionPool, type PoolGateways } from '../../../src/proxy/upstream/connection-pool.ts'
-import { gatewayPoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
-import { TcpSession, type TcpLease } from '../../../src/proxy/upstream/tcp-session.ts'
+import { gatewayPoolLimits, poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
+import { TcpSession, transferLimits, type TcpLease } from '../../../src/proxy/upstream/tcp-session.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { endpointAt } from '../../support/scenes/proxy-scene.ts'
 
@@ -42,23 +42,27 @@ function start(t: Test, gateways?: PoolGateways) {
   return { clock, first, open, dial, pool, silences }
 }
 
-t.test('each lasting connection adds a session', async t => {
-  t.equal(await start(t).open(3), 4)
+t.test('idle connections share a session, up to a limit', async t => {
+  const { open } = start(t)
+  t.equal(await open(poolLimits.busyRequests - 2), 1, 'they need no handshake')
+  t.equal(await open(1), 2, 'a further session opens before the first is full')
 })
 
-t.test('connections that come and go share a session, up to a limit', async t => {
-  const { first, open } = start(t)
-  first.stream.destroy()
-  t.equal(await open(15), 1, 'a burst needs no handshake')
-  t.equal(await open(1), 2, 'a higher load does')
-})
-
-t.test('spare sessions are opened again a second after the last connection ended', async t => {
-  const { clock, first, open } = start(t)
-  first.stream.destroy()
-  await open(1)
+t.test('a transfer opens one spare session, which gets the new connections', async t => {
+  const { clock, first, open, pool, dial } = start(t)
+  first.stream.write(Buffer.alloc(transferLimits.bytes))
   await clock.advance(1000)
-  t.equal(await open(1), 2)
+  t.equal(dial.calls.length, 1, 'the spare is opened without a call')
+  await open(3)
+  t.equal(first.connection.requests, 1, 'the transfer stays alone')
+  t.equal(pool.multiplexedCount, 2, 'and the others share the spare')
+})
+
+t.test('small messages on many connections open no session', async t => {
+  const { clock, pool, dial } = start(t)
+  for (let i = 0; i < 20; i++) pool.takeForTunnel(endpoint, 1)!.stream.write(Buffer.alloc(transferLimits.bytes / 4))
+  await clock.advance(1000)
+  t.equal(dial.calls.length, 0)
 })
 
 t.test('an idle pool replaces a session whose ping is late, unless a new one would take the same path', async t => {

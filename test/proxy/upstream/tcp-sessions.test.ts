@@ -64,6 +64,12 @@ t.test('a burst of new connections needs no handshake, and the app sees no other
   t.equal((await dials()) - before, 100, 'each counts as a connection')
 })
 
+t.test('a pool that opens its connections at once needs no handshake for each', async t => {
+  const { way, hold } = await start(t)
+  await Promise.all(Array.from({ length: 30 }, hold))
+  t.ok(way.answered.length <= 5, `${way.answered.length} sessions`)
+})
+
 t.test('a pool that opens its connections at once is spread over sessions if there are several instances', async t => {
   const { scene, echo, hold } = await start(t)
   const way = await startRelay(t, scene.gateway.port('wan')!)

@@ -100,7 +100,7 @@ export class Http2Session implements FrameSink {
   constructor(socket: Duplex, role: 'client' | 'server', limits: WireLimits, owner: SessionOwner, clock: Clock = systemClock) {
     this.socket = socket
     this.role = role
-    this.servesApp = role === 'server' && !('encrypted' in socket) && owner.waitingBytes !== undefined
+    this.servesApp = role === 'server' && !('encrypted' in socket) && 'waitingBytes' in owner
     this.owner = owner
     this.limits = limits
     this.streamWindow = limits.streamWindowBytes

@@ -1,11 +1,12 @@
-/** Detects that a process has become idle, and returns the memory that its start has left behind. */
+/** Detects that a process has become idle, and returns the memory that its start or a burst has left behind. */
 import { runInNewContext } from 'node:vm'
 import { v8 } from './v8.ts'
 
 /** A process is idle if it uses less CPU than this in such a period. Health checks and heartbeats alone can take half of it. */
 const idle = { seconds: 20, cpuMicros: 200_000 } as const
-/** A larger heap would pause the process for too long. */
-const maxCollectedBytes = 64 * 2 ** 20
+const growthBytes = 32 * 2 ** 20
+/** A larger old generation would pause the process for too long. */
+const maxOldBytes = 64 * 2 ** 20
 
 export type Collect = (options?: { type: 'minor' } | { type: 'major'; flavor: 'last-resort' }) => void
 
@@ -26,13 +27,30 @@ export function idleMeter(): () => boolean {
   }
 }
 
-/** Compacts the heap once, when the process is first idle. Node 20 has no such collection. */
-export function compactWhenIdle(): void {
+/** The memory that a collection can return: the heap, and the buffers outside it. */
+export function collectableBytes(): number {
+  const { total_heap_size: heapBytes, external_memory: externalBytes } = v8().getHeapStatistics()
+  return heapBytes + externalBytes
+}
+
+/**
+ * Compacts the heap whenever the process is idle and has grown, at first beyond `settledBytes`. V8 itself collects the buffers of a burst
+ * only when more are allocated. Node 20 has no such collection.
+ */
+export function compactWhenIdle(settledBytes: number): void {
   if (parseInt(process.versions.node) < 22) return
   const isIdle = idleMeter()
-  const timer = setInterval(() => {
-    if (!isIdle()) return
-    clearInterval(timer)
-    if (v8().getHeapStatistics().used_heap_size < maxCollectedBytes) collector()({ type: 'major', flavor: 'last-resort' })
+  let collect: Collect | undefined
+  setInterval(() => {
+    if (!isIdle() || collectableBytes() < settledBytes + growthBytes) return
+    if (
+      v8()
+        .getHeapSpaceStatistics()
+        .some(each => each.space_name === 'old_space' && each.space_used_size > maxOldBytes)
+    )
+      return
+    collect ??= collector()
+    collect({ type: 'major', flavor: 'last-resort' })
+    settledBytes = collectableBytes()
   }, 1000).unref()
 }

@@ -39,5 +39,5 @@ else run()
 // This timer must follow that of the code cache, which is valid only for V8's initial flags.
 if (command === 'agent' && mayTuneHeap()) {
   setTimeout(() => setGrowth(largeHeapGrowthPercent()), startedMs).unref()
-  compactWhenIdle()
+  compactWhenIdle(-Infinity)
 }

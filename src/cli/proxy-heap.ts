@@ -7,7 +7,7 @@
  * full collection, V8's defaults apply again.
  */
 import { startedMs } from './code-cache.ts'
-import { type Collect, collector, idleMeter } from './idle-collection.ts'
+import { type Collect, collectableBytes, collector, compactWhenIdle, idleMeter } from './idle-collection.ts'
 import { largeHeapGrowthPercent, mayTuneHeap, setGrowth, v8 } from './v8.ts'
 
 const mebibyte = 2 ** 20
@@ -91,6 +91,7 @@ function watchHeap(postponed: Postponed, growthPercent: number): void {
     // A stopped reducer starts again only after the heap has grown, so this collection must return the memory itself.
     if (isIdle && stopsReducer()) postponed.collect({ type: 'major', flavor: 'last-resort' })
     else if (!postponed.hasCollected()) postponed.collect()
+    compactWhenIdle(isIdle ? collectableBytes() : 0)
   }, 1000).unref()
   holdLimit()
 }

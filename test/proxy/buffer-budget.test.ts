@@ -131,15 +131,15 @@ t.test('stalled readers close the window of an HTTP/2 connection', async t => {
   t.pass('everything arrives once the readers continue')
 })
 
-t.test("an app's HTTP/2 connections are paused if their open windows exceed the budget", async t => {
-  const { budget, pair, staysFull } = scene(t)
+/** Starts an upload on each of many connections of an app. `unread` has the bytes that no upstream has taken. */
+async function uploadFromApp({ pair }: ReturnType<typeof scene>) {
   const unread = new Map<Http2Stream, number>()
   const request = (stream: Http2Stream) => {
     const data = (bytes: Buffer) => void unread.set(stream, (unread.get(stream) ?? 0) + bytes.length)
     stream.owner = { data, headers() {}, sent() {}, closed() {} }
   }
   const pairs = await Promise.all(Array.from({ length: streamCount }, () => pair('acme')))
-  for (const { near, far } of pairs) {
+  const uploads = pairs.map(({ near, far }) => {
     const server: Http2Session = new Http2Session(near, 'server', defaultWireLimits, {
       request,
       closed() {},
@@ -148,13 +148,20 @@ t.test("an app's HTTP/2 connections are paused if their open windows exceed the 
       },
     })
     const client = connectHttp2('http://localhost', { createConnection: () => far }).on('error', () => {})
-    client
-      .request({ ':method': 'POST' })
-      .on('error', () => {})
-      .write(body)
-  }
-  await staysFull('acme')
-  t.ok(budget.share.total < 1.5 * budgetBytes, `the process stays near the budget, with ${budget.share.total} bytes`)
+    const upload = client.request({ ':method': 'POST' }).on('error', () => {})
+    upload.write(body)
+    return upload
+  })
+  return { unread, uploads }
+}
+
+t.test("an app's HTTP/2 connections are paused if their open windows exceed the budget", async t => {
+  const made = scene(t)
+  setLimits(t, bufferLimits, { stalledPauseMs: Infinity })
+  const { unread } = await uploadFromApp(made)
+  await made.staysFull('acme')
+  const { total } = made.budget.share
+  t.ok(total < 1.5 * budgetBytes, `the process stays near the budget, with ${total} bytes`)
   let received = 0
   await eventually(() => {
     for (const [stream, length] of unread) {
@@ -165,6 +172,17 @@ t.test("an app's HTTP/2 connections are paused if their open windows exceed the 
     return received === streamCount * body.length
   })
   t.pass('everything arrives once the readers continue')
+})
+
+t.test('uploads that an app cancels on paused connections do not keep the account full', async t => {
+  const made = scene(t)
+  setLimits(t, bufferLimits, { stalledPauseMs: Infinity })
+  const { uploads } = await uploadFromApp(made)
+  await made.staysFull('acme')
+  for (const upload of uploads) upload.destroy()
+  Object.assign(bufferLimits, { stalledPauseMs: 100 })
+  await eventually(() => made.budget.share.total === 0)
+  t.notOk(made.budget.accounts.get('acme')!.refusesCalls, 'new calls are accepted')
 })
 
 t.test('copies of request bodies are charged, and given up beyond their part of the budget', async t => {

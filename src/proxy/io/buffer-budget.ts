@@ -25,6 +25,8 @@ export const bufferLimits = {
   refusingFraction: 1 / 8,
   /** The fraction of the budget that one account may use for copies of request bodies (retry-copy.ts). */
   copiesFraction: 1 / 4,
+  /** The HTTP/2 uploads of an app are reset if their connection has been paused for this long without progress. */
+  stalledPauseMs: 10_000,
   hardFactor: 2,
 }
 

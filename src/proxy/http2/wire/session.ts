@@ -14,6 +14,7 @@ import { chargeSession, type BufferAccount } from '../../io/buffer-budget.ts'
 import { LinkMonitor } from '../../link/link-monitor.ts'
 import { linkProfiles } from '../../link/timing.ts'
 import { WindowTuner } from '../../link/window-tuner.ts'
+import { AppPause } from './app-pause.ts'
 import { FrameReader, type FrameSink } from './frame-reader.ts'
 import { FrameWriter } from './frame-writer.ts'
 import { errorCode, flag, frame, initialWindow, max31, maxFrameSize, minFrameSize, readNumber31, setting } from './frames.ts'
@@ -74,9 +75,8 @@ export class Http2Session implements FrameSink {
   readonly tuner: WindowTuner
   readonly account: BufferAccount | undefined
   private readonly role: 'client' | 'server'
-  /** The client is an app of this proxy. Its bytes are charged by the sessions to the partner, once those have them. */
-  private readonly servesApp: boolean
-  private isPaused = false
+  /** Set if the client is an app of this proxy. The sessions to the partner charge its bytes, once they have them. */
+  private readonly appPause: AppPause | undefined
   private readonly owner: SessionOwner
   private readonly limits: WireLimits
   private readonly reader: FrameReader
@@ -100,7 +100,7 @@ export class Http2Session implements FrameSink {
   constructor(socket: Duplex, role: 'client' | 'server', limits: WireLimits, owner: SessionOwner, clock: Clock = systemClock) {
     this.socket = socket
     this.role = role
-    this.servesApp = role === 'server' && !('encrypted' in socket) && 'waitingBytes' in owner
+    this.appPause = role === 'server' && !('encrypted' in socket) && 'waitingBytes' in owner ? new AppPause(this) : undefined
     this.owner = owner
     this.limits = limits
     this.streamWindow = limits.streamWindowBytes
@@ -206,20 +206,12 @@ export class Http2Session implements FrameSink {
   }
 
   get bufferedBytes(): number {
-    return this.servesApp ? this.owner.waitingBytes! + this.writer.pending : this.backlog + this.receiving.held
+    return this.appPause ? this.owner.waitingBytes! + this.writer.pending : this.backlog + this.receiving.held
   }
 
-  /**
-   * An app may have thousands of connections, whose open windows exceed the budget, so those are paused too. That also delays the app's
-   * cancellations. A connection whose responses wait for a window update has to be read.
-   */
   reviewBackPressure(): void {
     this.receiving.reopen()
-    const isPaused = this.servesApp && this.account?.isOverBudget === true && this.receiving.held > 0 && this.sending.unsent === 0
-    if (isPaused === this.isPaused) return
-    this.isPaused = isPaused
-    if (isPaused) this.socket.pause()
-    else this.socket.resume()
+    this.appPause?.review()
   }
 
   // Called by streams.
@@ -260,7 +252,7 @@ export class Http2Session implements FrameSink {
   read(chunk: Buffer): void {
     this.reader.read(chunk)
     this.link.read(chunk.length)
-    if (this.account?.isOverBudget === true) this.reviewBackPressure()
+    if (this.account?.isFull === true) this.appPause?.review()
   }
 
   // Called by the frame reader.

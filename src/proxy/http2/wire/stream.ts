@@ -39,10 +39,10 @@ export class Http2Stream {
   localEnded = false
   remoteEnded = false
   isClosed = false
+  /** Bytes that the owner has not consumed yet. */
+  held = 0
   /** Bytes that may be sent. */
   private sendWindow: number
-  /** Bytes that the owner has not consumed yet. */
-  private held = 0
   /** The Content-Length of the received body, or -1, and how much of it has arrived. */
   private expected = -1
   private received = 0

@@ -14,7 +14,8 @@ function install(script: string, prelude = '') {
   const root = temporaryDirectory('heap-test')
   mkdirSync(join(root, 'program'))
   for (const name of ['isthmus.js', 'package.json']) cpSync(join(dirname(cliPath), name), join(root, name))
-  for (const name of ['proxy', 'commands']) writeFileSync(join(root, 'program', `${name}.cjs`), `(async function (require) { ${script} })`)
+  for (const name of ['proxy', 'server', 'commands'])
+    writeFileSync(join(root, 'program', `${name}.cjs`), `(async function (require) { ${script} })`)
   writeFileSync(join(root, 'prelude.cjs'), prelude)
   function output(args: string[], ...flags: string[]) {
     const words = ['--require', './prelude.cjs', ...flags, 'isthmus.js', ...args]
@@ -151,4 +152,21 @@ t.test('TurboFan compiles only once a proxy has been busy', { skip: major < 24 &
 t.test('ISTHMUS_V8_TUNING=off changes no flag', async t => {
   const prelude = `${quickTime(1000)}; process.env.ISTHMUS_V8_TUNING = 'off'; require('node:v8').setFlagsFromString = console.log`
   t.equal((await install(ready + wait, prelude).output(['gateway'])).stdout, '')
+})
+
+t.test('an idle process returns the buffers of a burst', { skip: skipsReducer }, async t => {
+  const burst = `${wait}
+    globalThis.kept = Array.from({ length: 48 }, () => Buffer.alloc(2 ** 20))
+    kept.length = 0
+    for (let round = 0; round < 2; round++) ${wait}
+    console.log(process.memoryUsage().arrayBuffers)`
+  for (const command of ['sidecar', 'agent']) {
+    const { stdout } = await install(burst, quickTime(1000)).output([command])
+    t.ok(Number(stdout) < 8 * 2 ** 20, `${command} keeps ${stdout.trim()} bytes`)
+  }
+})
+
+t.test('an agent compacts its heap only when it is idle', { skip: skipsReducer }, async t => {
+  t.ok((await install(wait, quickTime(1000)).run(['agent'])).includes('forced'), 'idle')
+  t.notOk((await install(wait, quickTime(20_000)).run(['agent'])).includes('forced'), 'busy')
 })

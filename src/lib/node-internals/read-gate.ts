@@ -88,7 +88,7 @@ class ReadGate implements Work {
   }
 
   get bytesRead(): number {
-    return (Reflect.get(this.native, 'bytesRead', this.handle) as number) + this.ownBytes
+    return Reflect.get(this.native, 'bytesRead', this.handle) + this.ownBytes
   }
 
   readStart(): number {

@@ -6,7 +6,7 @@ import { fork } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { Agent, get } from 'node:http'
 import { fileURLToPath } from 'node:url'
-import { digQuery } from '../test/agent/dns/client.ts'
+import { digQuery } from '../test/agent/mesh/dns/client.ts'
 import { agentWithHttp } from '../test/support/scenes/agent-parts.ts'
 import { dnsServerOf } from '../test/support/network/dns-server.ts'
 

@@ -74,7 +74,7 @@ function smokeTests() {
     ...onNode('node22'),
     ...onNode(
       'node24',
-      ...as('node24', ...calls, 'e2e/main-job', 'host-program', 'agent/grpc/server'),
+      ...as('node24', ...calls, 'e2e/main-job', 'host-program', 'agent/apis/grpc/server'),
       ...as('node24@in-process', 'proxy/calls'),
     ),
     ...onNode('node26', ...as('node26', ...calls)),

@@ -5,9 +5,9 @@
 import { createPublicKey, randomUUID } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { leafCertificate, newPrivateKey, privateKeyPem } from '../../src/agent/ca/certificate.ts'
-import { defaultConfig, readSettings } from '../../src/agent/ca/configuration.ts'
-import { commonNameOf, newRoot } from '../../src/agent/ca/root.ts'
+import { leafCertificate, newPrivateKey, privateKeyPem } from '../../src/agent/identity/ca/certificate.ts'
+import { defaultConfig, readSettings } from '../../src/agent/identity/ca/configuration.ts'
+import { commonNameOf, newRoot } from '../../src/agent/identity/ca/root.ts'
 import { serviceId } from '../../src/mesh/names/spiffe.ts'
 
 export interface Identity {

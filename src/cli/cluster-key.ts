@@ -1,7 +1,7 @@
 /** Reads the cluster key, which encrypts stored secrets, from the key file of an agent on this host, from an export or from a backup. */
-import { clusterKeyIn } from '../agent/backup/sealed-state.ts'
-import { unpack } from '../agent/backup/archive.ts'
-import { parseKeys, readKeyFile, type ClusterKey } from '../agent/store/cluster-key.ts'
+import { clusterKeyIn } from '../agent/state/backup/sealed-state.ts'
+import { unpack } from '../agent/state/backup/archive.ts'
+import { parseKeys, readKeyFile, type ClusterKey } from '../agent/state/store/cluster-key.ts'
 import { messageOf } from '../lib/errors.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { UserError } from '../lib/user-error.ts'

@@ -1,5 +1,5 @@
 /** A server's view of its Kubernetes cluster. Every server has one, for admission and logins; only the leader reconciles. */
-import type { ServerParts } from '../agent/http/parts.ts'
+import type { ServerParts } from '../agent/apis/http/parts.ts'
 import { MeshError } from '../lib/errors.ts'
 import type { Logger } from '../lib/log.ts'
 import type { KubeClient } from './api/client.ts'

@@ -1,7 +1,7 @@
 /** Adds the webhook and the controllers to a server that runs in a pod. */
 import { readFileSync } from 'node:fs'
 import type { ServerExtension } from '../agent/agent.ts'
-import type { PartitionParts } from '../agent/http/parts.ts'
+import type { PartitionParts } from '../agent/apis/http/parts.ts'
 import { hostPort, type HostPort } from '../lib/net/address.ts'
 import { Closing } from '../lib/closing.ts'
 import { UserError } from '../lib/user-error.ts'

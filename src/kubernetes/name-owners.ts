@@ -3,7 +3,7 @@
  * uses it. Owners are stored in a ConfigMap, by compare-and-set. Only the cluster's administrator releases or reassigns a name, because
  * intentions that mention the name outlive its pods.
  */
-import type { Tables } from '../agent/catalog/tables/tables.ts'
+import type { Tables } from '../agent/state/catalog/tables/tables.ts'
 import { MeshError } from '../lib/errors.ts'
 import { KeyedMutex } from '../lib/keyed-mutex.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'

@@ -1,5 +1,5 @@
 /** Finds existing uses of a service name in the catalog and in config entries. They are checked before a namespace may claim the name. */
-import type { Tables } from '../agent/catalog/tables/tables.ts'
+import type { Tables } from '../agent/state/catalog/tables/tables.ts'
 import { isObject } from '../lib/shape.ts'
 import { configEntryName } from '../mesh/validation/config-entry-check.ts'
 import { isOfCommand, resourcesOfItem } from '../mesh/sharing/claims.ts'

@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import type { AclToken } from '../mesh/acl/records.ts'
-import type { Authenticator } from '../agent/acl/logins.ts'
+import type { Authenticator } from '../agent/identity/acl/logins.ts'
 import { MeshError } from '../lib/errors.ts'
 import type { Identity } from '../mesh/acl/binding.ts'
 import { parseToken, tokenLimits } from '../mesh/authorization/jwt.ts'

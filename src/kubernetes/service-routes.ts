@@ -1,5 +1,5 @@
 /** Derives the `ServiceRoute` of one port of a Service, which lists where calls to that port go, from the Service's EndpointSlices. */
-import { maxEndpoints } from '../agent/catalog/endpoints.ts'
+import { maxEndpoints } from '../agent/state/catalog/endpoints.ts'
 import { targetAt, type ClusterPort, type RouteEndpoint, type ServiceRoute } from '../mesh/catalog/kubernetes.ts'
 import { selects } from './adoption/pod-facts.ts'
 import { keyOf, type Service } from './api/objects.ts'

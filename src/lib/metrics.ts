@@ -1,6 +1,6 @@
 /**
  * Metrics with prom-client. Each started agent or proxy has its own registry, so that several can run in one process. Metrics are declared
- * in the metrics.ts files (agent/peering, agent/dns, proxy) and named isthmus_<area>_<noun>_<unit>.
+ * in the metrics.ts files (agent/mesh/peering, agent/mesh/dns, proxy) and named isthmus_<area>_<noun>_<unit>.
  */
 import { statSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'

@@ -3,7 +3,7 @@
 /** The version in package.json. */
 export const version = '0.4.0'
 
-/** The last format in agent/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
+/** The last format in agent/state/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
 export const dataFormat = 10
 
 /** Defined by scripts/build-program.js. */

@@ -1,7 +1,7 @@
 // Each reader takes its field if there is one, and otherwise the sentence that 0.4.0 has sent or stored.
 import t from 'tap'
-import { accessorOfNode } from '../../src/agent/agentless/lost-proxies.ts'
-import { bundleRefusal, streamRefusal } from '../../src/agent/peering/warnings.ts'
+import { accessorOfNode } from '../../src/agent/nodes/agentless/lost-proxies.ts'
+import { bundleRefusal, streamRefusal } from '../../src/agent/mesh/peering/warnings.ts'
 import { podOfToken } from '../../src/kubernetes/pod-login.ts'
 import { joinedHostOf, joinTokenOf } from '../../src/mesh/acl/enrolled-tokens.ts'
 import { AclToken } from '../../src/mesh/acl/records.ts'

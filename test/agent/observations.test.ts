@@ -1,6 +1,6 @@
 // The record of callers is durable and bounded, and yields config entries on a cluster of hosts.
 import t from 'tap'
-import { observedLimits, type Observation } from '../../src/agent/observed/observations.ts'
+import { observedLimits, type Observation } from '../../src/agent/operations/observed/observations.ts'
 import { ProxyConfig } from '../../src/mesh/catalog/service.ts'
 import { serviceId } from '../../src/mesh/names/spiffe.ts'
 import { internalApi } from '../../src/wire/internal-api.ts'

@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process'
 import { createServer } from 'node:http'
 import t from 'tap'
-import { dig } from '../agent/dns/client.ts'
+import { dig } from '../agent/mesh/dns/client.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { cliPath, start, until } from '../support/processes.ts'
 import { within } from '../support/until.ts'

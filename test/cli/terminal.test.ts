@@ -2,7 +2,7 @@
 import { execFile, spawnSync } from 'node:child_process'
 import { promisify } from 'node:util'
 import t from 'tap'
-import { urlForLog } from '../../src/agent/http/request-log.ts'
+import { urlForLog } from '../../src/agent/apis/http/request-log.ts'
 import { createLogger, logText, parseLogLine } from '../../src/lib/log.ts'
 import { shellWord } from '../../src/lib/text/shell-word.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'

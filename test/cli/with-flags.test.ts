@@ -43,10 +43,10 @@ await t.test('only the text of an earlier release is searched', async t => {
 
 /** The commands in these files are in logs, or in texts that the CLI prints without flags. No code searches for them. */
 const printedAsIs = `
-  agent/acl/access-control.ts agent/acl/agent-token-check.ts agent/acl/denials.ts agent/apply/draft.ts agent/backup/backup.ts
-  agent/ca/root-keeper.ts agent/catalog/entries/bootstrap-entries.ts agent/catalog/history-writes.ts agent/client/link/joining.ts
-  agent/config agent/listeners agent/members agent/notify/message.ts agent/store agent/peering/warnings.ts agent/http/parameters.ts
-  agent/http/endpoints/agent/agent.ts agent/http/endpoints/connect/intentions.ts api-client/default-agent.ts mesh/catalog/registration.ts
+  agent/identity/acl/access-control.ts agent/identity/acl/agent-token-check.ts agent/identity/acl/denials.ts agent/operations/apply/draft.ts agent/state/backup/backup.ts
+  agent/identity/ca/root-keeper.ts agent/state/catalog/entries/bootstrap-entries.ts agent/state/catalog/history-writes.ts agent/apis/client/link/joining.ts
+  agent/identity/config agent/wiring/listeners agent/mesh/members agent/operations/notify/message.ts agent/state/store agent/mesh/peering/warnings.ts agent/apis/http/parameters.ts
+  agent/apis/http/endpoints/agent/agent.ts agent/apis/http/endpoints/connect/intentions.ts api-client/default-agent.ts mesh/catalog/registration.ts
   mesh/explain/entry-with-source.ts wire/invitation.ts wire/join-token.ts`
 const advising = [
   ...['agent', 'api-client', 'cli/commands/check', 'kubernetes/adoption', 'lib', 'mesh', 'wire'].map(path => `src/${path}`),

@@ -203,7 +203,7 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
         ...['listen', 'initial-advertise'].map(flag => `--${flag}-peer-urls=http://${address}:2380`),
         `--initial-cluster=${machines.map(each => `${each.address}=http://${each.address}:2380`).join()}`,
       )
-    // The page's files are used without TLS, which test/agent/store/etcd/access.test.ts covers.
+    // The page's files are used without TLS, which test/agent/state/store/etcd/access.test.ts covers.
     const page = readFileSync('docs/redundant-host.md', 'utf8')
       .replaceAll('https:', 'http:')
       .replaceAll(/.*_file .*\n/g, '')

@@ -1,7 +1,7 @@
 // An Envoy is sent an access log only for a directory that the host of its agent allows.
 import { mkdirSync, symlinkSync } from 'node:fs'
 import t from 'tap'
-import { RefusedSettings } from '../../src/agent/xds/refused-settings.ts'
+import { RefusedSettings } from '../../src/agent/apis/xds/refused-settings.ts'
 import { createLogger } from '../../src/lib/log.ts'
 import type { Self } from '../../src/mesh/snapshot/snapshot.ts'
 

@@ -1,6 +1,6 @@
 // The order in which a stream of xDS is sent its resources.
 import t from 'tap'
-import { Exchange, exchangeLimits, type Resources } from '../../src/agent/xds/exchange.ts'
+import { Exchange, exchangeLimits, type Resources } from '../../src/agent/apis/xds/exchange.ts'
 import { resourceTypes, type ResourceType } from '../../src/mesh/envoy/forms.ts'
 import type { DiscoveryRequest } from '../../src/wire/envoy/discovery.ts'
 import { FakeClock } from '../support/fake-clock.ts'

@@ -1,6 +1,6 @@
 // Intentions judged by our sidecar and by a real Envoy with the rules that an agent gives it: every decision is the same. ISTHMUS_SEED makes other requests.
 import t from 'tap'
-import { encoded, surroundings } from '../../src/agent/xds/envoy-plan.ts'
+import { encoded, surroundings } from '../../src/agent/apis/xds/envoy-plan.ts'
 import { translate } from '../../src/mesh/envoy/translate.ts'
 import { names } from '../../src/mesh/snapshot/snapshot.ts'
 import { Maker, tlsPeers, written, xfccNaming, type Question } from '../interop/judge-cases.ts'

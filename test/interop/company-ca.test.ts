@@ -1,6 +1,6 @@
 /** Envoys and a Consul peer accept the chains of a company's CA whose anchor is an intermediate, and follow a change of the anchor. */
 import t from 'tap'
-import { companyCa, writeIssuer } from '../agent/ca/company-pki.ts'
+import { companyCa, writeIssuer } from '../agent/identity/ca/company-pki.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/processes.ts'
 import { consulBin } from './consul-process.ts'

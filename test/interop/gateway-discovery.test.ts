@@ -1,6 +1,6 @@
 // The same gateways in a real Consul and in isthmus: DNS and the API find the same ones, for each token, and blocking queries end alike.
 import t from 'tap'
-import { dig } from '../agent/dns/client.ts'
+import { dig } from '../agent/mesh/dns/client.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 import { consulBin, ConsulProcess } from './consul-process.ts'
 

@@ -319,7 +319,7 @@ export class OwnJudge {
       add('roots', peer, { ...side, peer, pems: [roots[peer as keyof typeof peers].certPem] })
     const jwks64 = Buffer.from(jwks).toString('base64')
     add('jwt-provider', 'okta', { issuer, audiences: [audience], locations: [], clockSkewSeconds: 30, jwks: jwks64 })
-    // As the agent makes it of the entries (agent/snapshots/sidecar.ts).
+    // As the agent makes it of the entries (agent/mesh/snapshots/sidecar.ts).
     const sources = entries.flatMap(({ name, jwt, sources }) =>
       sources.map(source => ({ ...source, destination: name, ...(jwt === undefined ? {} : { jwt }) })),
     )

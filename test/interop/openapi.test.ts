@@ -8,7 +8,7 @@ import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { pino } from 'pino'
 import t from 'tap'
-import { routes } from '../../src/agent/http/routes.ts'
+import { routes } from '../../src/agent/apis/http/routes.ts'
 import { onlyDeep } from '../support/deep.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { ask } from '../support/golden-http.ts'
@@ -53,7 +53,7 @@ if (missing) process.stderr.write(`# SKIPPED: ${missing}\n`)
 /** Never ends, or takes what the other cases need away. */
 const left = /monitor|metrics\/stream|isthmus\/snapshot|v1\/isthmus\/tap|agent\/leave/
 
-// In CI: agent/http/hostile.
+// In CI: agent/apis/http/hostile.
 t.test('schemathesis finds no status that is not named and no failure that nobody foresaw', { skip: missing || onlyDeep }, async t => {
   const unforeseen: string[] = []
   const logger = pino({ level: 'error' }, { write: (line: string) => void unforeseen.push(line) })

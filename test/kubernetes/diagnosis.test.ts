@@ -1,6 +1,6 @@
 // `why` with the URLs of Services and pods, and the scrape targets of pods.
 import t, { type Test } from 'tap'
-import { proxyLivenessName } from '../../src/agent/catalog/liveness-check.ts'
+import { proxyLivenessName } from '../../src/agent/state/catalog/liveness-check.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { isthmus } from '../cli/harness.ts'
 import { eventually, until } from '../support/until.ts'

@@ -1,6 +1,6 @@
 // A resource says whether the proxies have confirmed it.
 import t from 'tap'
-import { checkedService } from '../../src/agent/catalog/catalog.ts'
+import { checkedService } from '../../src/agent/state/catalog/catalog.ts'
 import { ProxyConfig } from '../../src/mesh/catalog/service.ts'
 import type { CustomResource } from '../../src/kubernetes/api/objects.ts'
 import { eventually } from '../support/until.ts'

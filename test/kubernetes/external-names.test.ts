@@ -1,7 +1,7 @@
 // Services of the type ExternalName that lead into the mesh, as the sidecar of a pod gets them.
 import t from 'tap'
-import { ReadSet } from '../../src/agent/catalog/tables/read-set.ts'
-import { hostNamesOf } from '../../src/agent/snapshots/host-names.ts'
+import { ReadSet } from '../../src/agent/state/catalog/tables/read-set.ts'
+import { hostNamesOf } from '../../src/agent/mesh/snapshots/host-names.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { podMeta } from '../../src/mesh/catalog/kubernetes.ts'
 import { hostOf, parseMeshName } from '../../src/mesh/plan/mesh-names.ts'

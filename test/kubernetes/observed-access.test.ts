@@ -1,7 +1,7 @@
 // No answer about access says "closed" while the called pod is in the mode observe.
 import t from 'tap'
-import { putRecord } from '../../src/agent/catalog/commit.ts'
-import { keys } from '../../src/agent/catalog/keys.ts'
+import { putRecord } from '../../src/agent/state/catalog/commit.ts'
+import { keys } from '../../src/agent/state/catalog/keys.ts'
 import { accessHeader } from '../../src/wire/access-report.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 

@@ -1,7 +1,7 @@
 // SamenessGroup resources, and the resources that name a group. A group grants a namespace nothing that it could not get for each member.
 import t, { type Test } from 'tap'
 import { isUsedElsewhere } from '../../src/kubernetes/name-uses.ts'
-import { matchingSource } from '../../src/agent/observed/missing-sources.ts'
+import { matchingSource } from '../../src/agent/operations/observed/missing-sources.ts'
 import { eventually } from '../support/until.ts'
 import { startSharingScene } from './sharing-scene.ts'
 

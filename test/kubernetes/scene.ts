@@ -1,6 +1,6 @@
 // A real server with its webhook and controllers, over fake-api.ts. Pods are objects, whose sidecars are played by `login` and `register`.
 import { randomUUID } from 'node:crypto'
-import { checkedNode, checkedService } from '../../src/agent/catalog/catalog.ts'
+import { checkedNode, checkedService } from '../../src/agent/state/catalog/catalog.ts'
 import { corePath, type CustomResource, type Pod } from '../../src/kubernetes/api/objects.ts'
 import { Cluster } from '../../src/kubernetes/cluster.ts'
 import { startControlPlane } from '../../src/kubernetes/control-plane.ts'

@@ -1,9 +1,9 @@
 // Where the calls of a pod lead, and which ports a pod serves: from Services and EndpointSlices to the plans of sidecars.
 import t, { type Test } from 'tap'
 import { isDeepStrictEqual } from 'node:util'
-import { putRecord } from '../../src/agent/catalog/commit.ts'
-import { keys } from '../../src/agent/catalog/keys.ts'
-import { resourcesFor } from '../../src/agent/snapshots/snapshots.ts'
+import { putRecord } from '../../src/agent/state/catalog/commit.ts'
+import { keys } from '../../src/agent/state/catalog/keys.ts'
+import { resourcesFor } from '../../src/agent/mesh/snapshots/snapshots.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import type { Settings } from '../../src/kubernetes/settings.ts'
 import { configEntryKinds } from '../../src/mesh/config/config-entry.ts'

@@ -1,7 +1,7 @@
 // Share, Import and PeerPolicy resources: who may use them, their fields, and their expiry.
 import t from 'tap'
-import { putRecord } from '../../src/agent/catalog/commit.ts'
-import { keys } from '../../src/agent/catalog/keys.ts'
+import { putRecord } from '../../src/agent/state/catalog/commit.ts'
+import { keys } from '../../src/agent/state/catalog/keys.ts'
 import { hostHeaderOf } from '../../src/mesh/match/host-rewrite.ts'
 import { eventually } from '../support/until.ts'
 import { customPath, namesPath, startScene } from './scene.ts'

@@ -32,4 +32,4 @@ unshare --net --mount --pid --fork --kill-child --mount-proc="$root/proc" \
   getconf GNU_LIBC_VERSION | grep -x "glibc 2.28"
   ip link set lo up
   cd /source
-  node scripts/test.js test/e2e/main-job.test.ts test/released.test.ts $(ls test/agent/store/*.test.ts | grep -v etcd)'
+  node scripts/test.js test/e2e/main-job.test.ts test/released.test.ts $(ls test/agent/state/store/*.test.ts | grep -v etcd)'

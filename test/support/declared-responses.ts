@@ -1,9 +1,9 @@
 /** Checks real responses against the schemas that the OpenAPI document has for them. */
 import { gunzipSync } from 'node:zlib'
 import { Ajv, type ValidateFunction } from 'ajv'
-import { openApi } from '../../src/agent/http/openapi.ts'
-import { parseTarget, Router } from '../../src/agent/http/router.ts'
-import { routes } from '../../src/agent/http/routes.ts'
+import { openApi } from '../../src/agent/apis/http/openapi.ts'
+import { parseTarget, Router } from '../../src/agent/apis/http/router.ts'
+import { routes } from '../../src/agent/apis/http/routes.ts'
 import type { Method } from '../../src/wire/api/api.ts'
 
 interface Response {

@@ -1,5 +1,5 @@
 /** A clock that tests advance. Timers run in order; a timer that is set by another one runs in the same call if it is due. */
-import type { Store } from '../../src/agent/store/store.ts'
+import type { Store } from '../../src/agent/state/store/store.ts'
 import type { Clock, Timer } from '../../src/lib/clock.ts'
 
 interface Pending {

@@ -3,8 +3,8 @@
  * them share.
  */
 import { MeshError } from '../../src/lib/errors.ts'
-import { StoreLayer } from '../../src/agent/store/store-layer.ts'
-import type { Entry, Lease, StoreMember, Txn, TxnResult, Watch, WatchHandler } from '../../src/agent/store/store.ts'
+import { StoreLayer } from '../../src/agent/state/store/store-layer.ts'
+import type { Entry, Lease, StoreMember, Txn, TxnResult, Watch, WatchHandler } from '../../src/agent/state/store/store.ts'
 
 export class LateStore extends StoreLayer {
   readonly #lateMs: number

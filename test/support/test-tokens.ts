@@ -5,8 +5,8 @@
 import { compileRules } from '../../src/mesh/acl/compile-rules.ts'
 import { parseRules } from '../../src/mesh/acl/rules.ts'
 import { anonymousAccessorId, denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../src/mesh/acl/authorizer.ts'
-import type { Resolved, Resolver } from '../../src/agent/acl/resolver.ts'
-import type { ServerParts } from '../../src/agent/http/parts.ts'
+import type { Resolved, Resolver } from '../../src/agent/identity/acl/resolver.ts'
+import type { ServerParts } from '../../src/agent/apis/http/parts.ts'
 import { MeshError } from '../../src/lib/errors.ts'
 
 export const root = 'root'

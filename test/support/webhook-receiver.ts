@@ -6,7 +6,7 @@ import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import type { Test } from 'tap'
-import { pollMs } from '../../src/agent/notify/problem-changes.ts'
+import { pollMs } from '../../src/agent/operations/notify/problem-changes.ts'
 import { FakeClock } from './fake-clock.ts'
 import { temporaryDirectory } from './temporary-directory.ts'
 

@@ -1,4 +1,4 @@
-// A reader refuses the deltas that it cannot apply exactly. test/agent/catalog/many-shares.test.ts has those of a real agent.
+// A reader refuses the deltas that it cannot apply exactly. test/agent/state/catalog/many-shares.test.ts has those of a real agent.
 import t from 'tap'
 import type { Resource } from '../../src/mesh/snapshot/snapshot.ts'
 import { decodeChange, SnapshotReader } from '../../src/wire/snapshot-reader.ts'

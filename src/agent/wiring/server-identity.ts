@@ -1,11 +1,11 @@
 /** Wires a server's access control and certificate authority. */
 import { Closing } from '../../lib/closing.ts'
-import { AccessControl, type AccessControlOptions } from '../acl/access-control.ts'
-import { CertificateAuthority, type CertificateAuthorityOptions } from '../ca/authority.ts'
-import type { AgentConfig } from '../config/load.ts'
-import { withManagementToken } from '../self/own-access.ts'
-import { checksumFormat } from '../catalog/open-store.ts'
-import type { Servers } from '../servers/servers.ts'
+import { AccessControl, type AccessControlOptions } from '../identity/acl/access-control.ts'
+import { CertificateAuthority, type CertificateAuthorityOptions } from '../identity/ca/authority.ts'
+import type { AgentConfig } from '../identity/config/load.ts'
+import { withManagementToken } from './self/own-access.ts'
+import { checksumFormat } from '../state/catalog/open-store.ts'
+import type { Servers } from '../nodes/servers/servers.ts'
 
 export async function openAccessControl(
   config: AgentConfig,

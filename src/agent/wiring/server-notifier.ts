@@ -1,11 +1,11 @@
 /** Wires the notifier of a server, which gets the problems from the leader. */
 import { ProblemReading, type Subject } from '../../wire/notified-problems.ts'
 import { serverApi } from '../../wire/server-link.ts'
-import type { ServerRelay } from '../cluster/server-relay.ts'
-import type { Traffic } from '../diagnostics/traffic.ts'
-import { Notifier, type NotifierOptions } from '../notify/notifier.ts'
-import { isResponsibleFor } from '../notify/posting-server.ts'
-import type { Servers } from '../servers/servers.ts'
+import type { ServerRelay } from './cluster/server-relay.ts'
+import type { Traffic } from '../operations/diagnostics/traffic.ts'
+import { Notifier, type NotifierOptions } from '../operations/notify/notifier.ts'
+import { isResponsibleFor } from '../operations/notify/posting-server.ts'
+import type { Servers } from '../nodes/servers/servers.ts'
 
 const leaderMs = 10_000
 

@@ -1,10 +1,10 @@
 /** Wires a server's peerings. */
 import { hostPort } from '../../lib/net/address.ts'
 import { Closing } from '../../lib/closing.ts'
-import { CertificateAuthority } from '../ca/authority.ts'
-import type { AgentConfig } from '../config/load.ts'
-import { startGrpcServer, type GrpcServer } from '../grpc/server.ts'
-import { Peerings, type PeeringsOptions } from '../peering/peerings.ts'
+import { CertificateAuthority } from '../identity/ca/authority.ts'
+import type { AgentConfig } from '../identity/config/load.ts'
+import { startGrpcServer, type GrpcServer } from '../apis/grpc/server.ts'
+import { Peerings, type PeeringsOptions } from '../mesh/peering/peerings.ts'
 
 /** Creates the peerings and the gRPC server for other clusters. New peering tokens contain its port once it is listening. */
 export async function openPeering(

@@ -1,8 +1,8 @@
-/** `isthmus apply`: makes files say which apps a host shares, and what it imports. The agent does the work (agent/apply/README.md). */
+/** `isthmus apply`: makes files say which apps a host shares, and what it imports. The agent does the work (agent/operations/apply/README.md). */
 import type { Command } from 'commander'
 import { realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
-import { readListing } from '../../agent/apply/read-files.ts'
+import { readListing } from '../../agent/operations/apply/read-files.ts'
 import type { AgentClient } from '../../api-client/client.ts'
 import { visibleLines } from '../../lib/text/escaped-text.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'

@@ -1,4 +1,4 @@
-/** Opens the local ports of `isthmus import --listen`. The agent does the work (agent/apps/README.md). */
+/** Opens the local ports of `isthmus import --listen`. The agent does the work (agent/operations/apps/README.md). */
 import { diffLine } from '../../mesh/sharing/differences.ts'
 import type { ImportTarget } from '../../mesh/sharing/import-items.ts'
 import { portsPath } from '../../wire/apps.ts'

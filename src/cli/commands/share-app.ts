@@ -1,6 +1,6 @@
-/** `isthmus share --app` and `isthmus remove-app`. The agent does the work (agent/apps/README.md). */
+/** `isthmus share --app` and `isthmus remove-app`. The agent does the work (agent/operations/apps/README.md). */
 import type { Command } from 'commander'
-import { certificatesOfFile } from '../../agent/apps/ca-file.ts'
+import { certificatesOfFile } from '../../agent/operations/apps/ca-file.ts'
 import { readSmallFile, readStdin } from '../../lib/host/user-input.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { parseAppUrl } from '../../mesh/catalog/app-url.ts'

@@ -7,8 +7,8 @@ import type { Command } from 'commander'
 import { createHash } from 'node:crypto'
 import { join, parse } from 'node:path'
 import { withCommands } from '../../lib/text/advice.ts'
-import type { ReadArchive } from '../../agent/backup/archive-with-key.ts'
-import type { Saved } from '../../agent/backup/saved-state.ts'
+import type { ReadArchive } from '../../agent/state/backup/archive-with-key.ts'
+import type { Saved } from '../../agent/state/backup/saved-state.ts'
 import { doing } from '../../api-client/errors.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
@@ -38,7 +38,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     const query = { 'without-key': call.flags.withoutKey || keys ? 'true' : undefined }
     const { body } = await doing('saving snapshot', call.client.call('GET', '/v1/snapshot', { query }))
     const archive = await doing('verifying snapshot', opened(body))
-    const { withKey } = await import('../../agent/backup/archive-with-key.ts')
+    const { withKey } = await import('../../agent/state/backup/archive-with-key.ts')
     const content = keys ? await withKey(archive, keys, Date.now()) : body
     try {
       replaceFile(file, content, 0o600)
@@ -68,7 +68,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
   agentCommand(snapshot, 'restore', 'Replace all data of the cluster with a snapshot', context, async call => {
     const body = readFile(fileOf(call.args))
     const found = await keysOfAgent(call.client)
-    const { Seal } = await import('../../agent/store/seal.ts')
+    const { Seal } = await import('../../agent/state/store/seal.ts')
     const proof = found?.keys && new Seal(found.keys).prove(createHash('sha256').update(body).digest())
     const query = { 'key-proof': proof, format: 'json' }
     const answer = await doing('restoring snapshot', call.client.call('PUT', '/v1/snapshot', { body, query }))
@@ -124,9 +124,9 @@ async function inspect(file: string, format: string, context: CliContext): Promi
  * has no encrypted secrets.
  */
 async function keyOf({ meta, saved }: ReadArchive): Promise<{ IDs: string[]; Included: boolean } | undefined> {
-  const { parseKeys } = await import('../../agent/store/cluster-key.ts')
-  const { keyIdsOf } = await import('../../agent/store/sealed-records.ts')
-  const { secretsOf } = await import('../../agent/catalog/keys.ts')
+  const { parseKeys } = await import('../../agent/state/store/cluster-key.ts')
+  const { keyIdsOf } = await import('../../agent/state/store/sealed-records.ts')
+  const { secretsOf } = await import('../../agent/state/catalog/keys.ts')
   const included = meta['ClusterKey']
   if (typeof included === 'string')
     return {
@@ -141,7 +141,7 @@ async function keyOf({ meta, saved }: ReadArchive): Promise<{ IDs: string[]; Inc
 
 /** Parses an archive. The parser is imported on demand, so that other commands start faster. */
 async function opened(archive: Buffer): Promise<ReadArchive> {
-  const { readArchive } = await import('../../agent/backup/archive-with-key.ts')
+  const { readArchive } = await import('../../agent/state/backup/archive-with-key.ts')
   return readArchive(archive)
 }
 

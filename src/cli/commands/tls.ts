@@ -46,8 +46,8 @@ function registerCa(ca: Command, context: CliContext): void {
       const files = [`${domain}-agent-ca.pem`, `${domain}-agent-ca-key.pem`] as const
       for (const file of files) if (existsSync(file)) throw new UserError(`${file} already exists.`)
       // The certificate code is imported only here, so that other commands start faster.
-      const { newPrivateKey, privateKeyPem } = await import('../../agent/ca/certificate.ts')
-      const { agentCaCertificate } = await import('../../agent/ca/agent-certificate.ts')
+      const { newPrivateKey, privateKeyPem } = await import('../../agent/identity/ca/certificate.ts')
+      const { agentCaCertificate } = await import('../../agent/identity/ca/agent-certificate.ts')
       const key = await newPrivateKey({ type: 'ec', bits: 256 })
       const commonName = flags.commonName ?? `Consul Agent CA ${randomInt(2 ** 47)}`
       const permittedDomains = nameConstraint ? [...(more ?? []), domain, 'localhost'] : []
@@ -93,8 +93,8 @@ async function createCertificate(flags: CertFlags, context: CliContext): Promise
   const { kind, dnsNames, addresses, usages } = subjectOf(flags)
   const caFile = flags.ca ?? `${domain}-agent-ca.pem`
   const keyFile = flags.key ?? `${domain}-agent-ca-key.pem`
-  const { newPrivateKey, privateKeyPem } = await import('../../agent/ca/certificate.ts')
-  const { agentCertificate, readAgentCa } = await import('../../agent/ca/agent-certificate.ts')
+  const { newPrivateKey, privateKeyPem } = await import('../../agent/identity/ca/certificate.ts')
+  const { agentCertificate, readAgentCa } = await import('../../agent/identity/ca/agent-certificate.ts')
   const signer = signerOf(caFile, keyFile, readAgentCa)
   if (kind === 'server') say(context, serverWarning)
   say(context, `==> Using ${caFile} and ${keyFile}`)

@@ -4,7 +4,7 @@
  * finding if the cause is gone.
  */
 import { type AdviceText, advised } from '../../lib/text/advice.ts'
-import type { Observation, ObservationOf, ObservedService } from '../../agent/observed/observations.ts'
+import type { Observation, ObservationOf, ObservedService } from '../../agent/operations/observed/observations.ts'
 import { targetAt } from '../../mesh/catalog/kubernetes.ts'
 import type { Service } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'

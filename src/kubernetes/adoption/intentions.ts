@@ -2,8 +2,8 @@
  * Suggests ServiceIntentions resources for missing intentions. An existing resource is extended as its author wrote it. It is not rebuilt
  * from the stored config entry, which may be out of date or have sources from other writers.
  */
-import { missingSources, matchingSource } from '../../agent/observed/missing-sources.ts'
-import type { ObservedService } from '../../agent/observed/observations.ts'
+import { missingSources, matchingSource } from '../../agent/operations/observed/missing-sources.ts'
+import type { ObservedService } from '../../agent/operations/observed/observations.ts'
 import { isObject } from '../../lib/shape.ts'
 import { type AdviceText, isthmus, plainText } from '../../lib/text/advice.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'

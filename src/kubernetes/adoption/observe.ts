@@ -4,7 +4,7 @@
  */
 import { LRUCache } from 'lru-cache'
 import { plainText } from '../../lib/text/advice.ts'
-import { observationKey, type Observation, type ObservedService } from '../../agent/observed/observations.ts'
+import { observationKey, type Observation, type ObservedService } from '../../agent/operations/observed/observations.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { podMeta } from '../../mesh/catalog/kubernetes.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'

@@ -1,6 +1,6 @@
 /** The problems that Kubernetes adds to the traffic summary, and so to `check`, `top` and the UI. */
-import type { Observation, ObservedService } from '../../agent/observed/observations.ts'
-import type { Found } from '../../agent/diagnostics/problems.ts'
+import type { Observation, ObservedService } from '../../agent/operations/observed/observations.ts'
+import type { Found } from '../../agent/operations/diagnostics/problems.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
 import { keyOf } from '../api/objects.ts'
 import type { Scope } from '../controllers/work-queue.ts'

@@ -3,7 +3,7 @@
  * pods at the API server, with a rate limit.
  */
 import { LRUCache } from 'lru-cache'
-import type { ObservationOf } from '../../agent/observed/observations.ts'
+import type { ObservationOf } from '../../agent/operations/observed/observations.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import type { Pod } from '../api/objects.ts'
 import type { Cluster } from '../cluster.ts'

@@ -1,15 +1,15 @@
 /** Reports the effect of a custom resource's write on partners, as a Kubernetes event on that resource and in the server's log. */
 import type { ResourceScope } from './enforcement.ts'
 import type { Scope } from './work-queue.ts'
-import type { CommittedChange } from '../../agent/lib/actor.ts'
-import { accessDeciding, effectLists, effectsOfChanges } from '../../agent/sharing/effects.ts'
+import type { CommittedChange } from '../../agent/state/lib/actor.ts'
+import { accessDeciding, effectLists, effectsOfChanges } from '../../agent/mesh/sharing/effects.ts'
 import { sendResourceEvent } from './events.ts'
 import { asResource, notesSource } from '../resources/status.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import type { ResourceKind } from '../resources/kinds.ts'
 import { accessLines, shortened } from '../../wire/access-report.ts'
-import { withGroupsExpanded } from '../../agent/sharing/group-changes.ts'
+import { withGroupsExpanded } from '../../agent/mesh/sharing/group-changes.ts'
 
 /** Runs a write of config entries for the resource `source` (`NAMESPACE/NAME`). The report follows in the background. */
 export async function writeEntries<T>(

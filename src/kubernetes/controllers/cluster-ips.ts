@@ -2,9 +2,9 @@
  * Watches the EndpointSlices of Services, and stores where each port of a ClusterIP leads. A port joins the mesh once it has a ready
  * endpoint with a sidecar. It stays in the mesh when its pods are gone, so that calls fail over or fail instead of being sent in plaintext.
  */
-import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
-import { keys } from '../../agent/catalog/keys.ts'
-import type { Op } from '../../agent/store/store.ts'
+import { isSameRecord, putRecord } from '../../agent/state/catalog/commit.ts'
+import { keys } from '../../agent/state/catalog/keys.ts'
+import type { Op } from '../../agent/state/store/store.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { ClusterIp } from '../../mesh/catalog/kubernetes.ts'
 import { keyOf, type Service } from '../api/objects.ts'

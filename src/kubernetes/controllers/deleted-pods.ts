@@ -2,8 +2,8 @@
  * Removes the ACL tokens and service instances of deleted pods. A pod's absence from the cache is not enough: the API server must confirm
  * it. A deletion event cleans up only that pod's records, and a periodic pass over all records catches missed events.
  */
-import { isProxyNode } from '../../agent/catalog/liveness-check.ts'
-import { everyOf } from '../../agent/catalog/tables/topics.ts'
+import { isProxyNode } from '../../agent/state/catalog/liveness-check.ts'
+import { everyOf } from '../../agent/state/catalog/tables/topics.ts'
 import { podCheck, podMeta } from '../../mesh/catalog/kubernetes.ts'
 import { authMethod } from '../conventions.ts'
 import type { MeshPod } from '../mesh-pod.ts'

@@ -2,12 +2,12 @@
  * Waits in the background until the proxies have confirmed the writes of each custom resource, and gives the result as its Enforced
  * condition. A write is never delayed. A resource whose confirmation a former leader left open is confirmed by all proxies.
  */
-import type { CommittedChange } from '../../agent/lib/actor.ts'
-import type { Unconfirmed } from '../../agent/traffic/confirm-change.ts'
-import { confirmRestriction } from '../../agent/traffic/open-restrictions.ts'
+import type { CommittedChange } from '../../agent/state/lib/actor.ts'
+import type { Unconfirmed } from '../../agent/mesh/traffic/confirm-change.ts'
+import { confirmRestriction } from '../../agent/mesh/traffic/open-restrictions.ts'
 import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'
-import { allProxies, hasProxies, proxiesOfChange, unionOf, type Concerned } from '../../agent/sharing/enforcing-proxies.ts'
-import { sharingView } from '../../agent/sharing/sharing-view.ts'
+import { allProxies, hasProxies, proxiesOfChange, unionOf, type Concerned } from '../../agent/mesh/sharing/enforcing-proxies.ts'
+import { sharingView } from '../../agent/mesh/sharing/sharing-view.ts'
 import { managementAuthorizer } from '../../mesh/acl/authorizer.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
 import type { ResourceKind } from '../resources/kinds.ts'

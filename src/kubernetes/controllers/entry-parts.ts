@@ -3,7 +3,7 @@
  * exports and so on) that one resource defines in one entry. All parts of a resource change in one transaction, unless they
  * are too large for one (see `changeClaimed`).
  */
-import { changeView, type ChangeView } from '../../agent/catalog/entries/change-view.ts'
+import { changeView, type ChangeView } from '../../agent/state/catalog/entries/change-view.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'

@@ -2,8 +2,8 @@
  * Stores the Services of the type ExternalName, so that sidecars can resolve aliases of mesh hosts. The cluster's DNS cannot follow such an
  * alias.
  */
-import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
-import { keys } from '../../agent/catalog/keys.ts'
+import { isSameRecord, putRecord } from '../../agent/state/catalog/commit.ts'
+import { keys } from '../../agent/state/catalog/keys.ts'
 import type { ExternalName } from '../../mesh/catalog/kubernetes.ts'
 import { keyOf } from '../api/objects.ts'
 import { partitionOfNamespace } from '../settings.ts'

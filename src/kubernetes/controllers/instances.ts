@@ -1,7 +1,7 @@
 /** Keeps the stored record and the health check of each pod up to date. A change of readiness updates only that pod's check. */
 import type { KnownCause } from '../../mesh/catalog/check-cause.ts'
-import { isSameRecord, putRecord } from '../../agent/catalog/commit.ts'
-import { keys } from '../../agent/catalog/keys.ts'
+import { isSameRecord, putRecord } from '../../agent/state/catalog/commit.ts'
+import { keys } from '../../agent/state/catalog/keys.ts'
 import { anyPort, podCheck, podNetworkOf, type PodName, type PodRanges, type PodRecord } from '../../mesh/catalog/kubernetes.ts'
 import { addressesOf } from '../endpoint-index.ts'
 import type { MeshPod } from '../mesh-pod.ts'

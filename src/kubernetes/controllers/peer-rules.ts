@@ -4,8 +4,8 @@
  * peer's access, overrides all resources. A sameness group is checked member by member, as if the resource named each of them.
  */
 import { plainText } from '../../lib/text/advice.ts'
-import { namesLeadingTo } from '../../agent/catalog/entries/chains.ts'
-import type { ChangeView } from '../../agent/catalog/entries/change-view.ts'
+import { namesLeadingTo } from '../../agent/state/catalog/entries/chains.ts'
+import type { ChangeView } from '../../agent/state/catalog/entries/change-view.ts'
 import { claimsOf, isOfCommand, resourcesOfItem } from '../../mesh/sharing/claims.ts'
 import { itemKey, itemText, peerOfItem, type Item } from '../../mesh/sharing/entry-items.ts'
 import { MeshError } from '../../lib/errors.ts'

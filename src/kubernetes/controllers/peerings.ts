@@ -4,8 +4,8 @@
  */
 import { hash } from 'node:crypto'
 import type { TokenIssuer } from '../../mesh/peering/peering-token.ts'
-import type { CommittedChange } from '../../agent/lib/actor.ts'
-import { establishWarnings } from '../../agent/sharing/establish-warnings.ts'
+import type { CommittedChange } from '../../agent/state/lib/actor.ts'
+import { establishWarnings } from '../../agent/mesh/sharing/establish-warnings.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { plainText } from '../../lib/text/advice.ts'
 import { peeringTokenIn } from '../../wire/invitation.ts'

@@ -3,8 +3,8 @@
  * are computed by the same function that `isthmus share` uses.
  */
 import { plainText } from '../../lib/text/advice.ts'
-import { putRecord } from '../../agent/catalog/commit.ts'
-import { keys } from '../../agent/catalog/keys.ts'
+import { putRecord } from '../../agent/state/catalog/commit.ts'
+import { keys } from '../../agent/state/catalog/keys.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { claimsOf } from '../../mesh/sharing/claims.ts'
 import { itemKey, itemsOf } from '../../mesh/sharing/entry-items.ts'
@@ -23,10 +23,10 @@ import { isOperators, notesSource, operatorsOnly } from '../resources/status.ts'
 import { withExpiry, type EntryParts, type Plan, type Planning } from './entry-parts.ts'
 import { policyRefusal } from './peer-rules.ts'
 import type { Scope } from './work-queue.ts'
-import { shareNotes } from '../../agent/sharing/share-notes.ts'
-import { demandHttp, demandReachableByGuests } from '../../agent/sharing/share-request.ts'
+import { shareNotes } from '../../agent/mesh/sharing/share-notes.ts'
+import { demandHttp, demandReachableByGuests } from '../../agent/mesh/sharing/share-request.ts'
 import { share } from '../../mesh/access/share.ts'
-import { sharingView } from '../../agent/sharing/sharing-view.ts'
+import { sharingView } from '../../agent/mesh/sharing/sharing-view.ts'
 
 export function applySharing(scope: Scope, parts: EntryParts, kind: ResourceKind, resource: CustomResource): Promise<string[]> {
   const apply = (define: () => Promise<Plan>) => parts.apply(kind, resource, define)

@@ -2,7 +2,7 @@
  * A work queue reconciles keys one at a time, in the order of their changes, and retries a key that failed. It runs only on the leader, and
  * only while the informer caches that it needs are current.
  */
-import type { PartitionParts } from '../../agent/http/parts.ts'
+import type { PartitionParts } from '../../agent/apis/http/parts.ts'
 import type { Closing } from '../../lib/closing.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { retryAfterMsOf } from '../api/client.ts'

@@ -13,7 +13,7 @@ import type { ShareTerms } from '../../mesh/sharing/shares.ts'
 import { peerNamePattern } from '../../mesh/names/service-name.ts'
 import type { CustomResource } from '../api/objects.ts'
 import { parseSpec } from './specs.ts'
-import { readShareRequest, type Shared } from '../../agent/sharing/share-request.ts'
+import { readShareRequest, type Shared } from '../../agent/mesh/sharing/share-request.ts'
 
 const names = z.array(z.string().min(1).max(256)).max(50).optional()
 

@@ -3,9 +3,9 @@
  * applied in any order. The webhook's callers are not authenticated, so warnings that would reveal stored rules appear only in the
  * resource's status.
  */
-import { protocolNotes } from '../../agent/http/endpoints/config/protocol-notes.ts'
-import { ownNotes } from '../../agent/http/endpoints/config/write-warnings.ts'
-import { checkedGuest } from '../../agent/peering/guest-certificates.ts'
+import { protocolNotes } from '../../agent/apis/http/endpoints/config/protocol-notes.ts'
+import { ownNotes } from '../../agent/apis/http/endpoints/config/write-warnings.ts'
+import { checkedGuest } from '../../agent/mesh/peering/guest-certificates.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../../mesh/config/config-entry.ts'

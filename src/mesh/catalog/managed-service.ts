@@ -21,7 +21,7 @@ export const App = z.object({
 })
 export type App = z.infer<typeof App>
 
-/** A committed change of a managed service that its agent has not registered yet. Snapshots apply it at once (agent/apps/README.md). */
+/** A committed change of a managed service that its agent has not registered yet. Snapshots apply it at once (agent/operations/apps/README.md). */
 export const PendingChange = z.object({
   service: z.string(),
   app: App.optional(),

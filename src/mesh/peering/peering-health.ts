@@ -1,4 +1,4 @@
-/** The leader's knowledge of why a peering does not work. `agent/diagnostics` turns it into problems. */
+/** The leader's knowledge of why a peering does not work. `agent/operations/diagnostics` turns it into problems. */
 import type { DialFault } from '../../lib/dial/dial-fault.ts'
 
 export interface CopyReport {

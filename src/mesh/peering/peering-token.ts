@@ -18,7 +18,7 @@ export interface PeeringToken {
   remote: { partition: string; datacenter: string; locality?: Locality }
 }
 
-/** How the cluster that has issued a token relates to the present peers (agent/peering/token-issuer.ts). */
+/** How the cluster that has issued a token relates to the present peers (agent/mesh/peering/token-issuer.ts). */
 export interface TokenIssuer {
   /** True if the name has belonged to another cluster, whose access the issuer inherits. */
   takesOverName: boolean

@@ -1,5 +1,5 @@
 /**
- * A snapshot is the configuration that an agent sends to a proxy, as named, versioned resources. agent/snapshots builds it and mesh/plan
+ * A snapshot is the configuration that an agent sends to a proxy, as named, versioned resources. agent/mesh/snapshots builds it and mesh/plan
  * compiles it. It contains no functions and no private keys. These schemas define the format (NDJSON, one resource or marker a line).
  */
 import * as z from 'zod'

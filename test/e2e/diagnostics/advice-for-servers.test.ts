@@ -1,7 +1,7 @@
 // Runs the printed advice about hosts, tokens, backups and the CA. advice.test.ts has the advice that changes who may call.
 import t from 'tap'
-import { commit, putRecord } from '../../../src/agent/catalog/commit.ts'
-import { keys } from '../../../src/agent/catalog/keys.ts'
+import { commit, putRecord } from '../../../src/agent/state/catalog/commit.ts'
+import { keys } from '../../../src/agent/state/catalog/keys.ts'
 import { ProxyDefaults } from '../../../src/mesh/config/config-entry.ts'
 import { checked, env, file, follow, shell, startCluster } from '../../support/scenes/advice-scene.ts'
 import { advised } from '../../support/scenes/advised.ts'

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { companyCa, writeIssuer } from '../../agent/ca/company-pki.ts'
+import { companyCa, writeIssuer } from '../../agent/identity/ca/company-pki.ts'
 import { needsOpenssl } from '../../support/needs.ts'
 import { issue } from '../../support/partner-pki.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'

@@ -3,7 +3,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { routes } from '../../../src/agent/http/routes.ts'
+import { routes } from '../../../src/agent/apis/http/routes.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, cliPath, start, until } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'

@@ -2,7 +2,7 @@
 // are 500, and the server is away for 10 minutes; ISTHMUS_AWAY_S sets another time in seconds.
 import { join } from 'node:path'
 import t from 'tap'
-import { askUdp, digQuery } from '../../agent/dns/client.ts'
+import { askUdp, digQuery } from '../../agent/mesh/dns/client.ts'
 import { fullPace, halfPace, PacedTraffic, type TrafficReport } from '../../support/paced-traffic.ts'
 import { call, ClusterProcess, until } from '../../support/processes.ts'
 import { reconfigure, restartAgent, startThreeHosts } from '../../support/scenes/three-hosts.ts'

@@ -1,7 +1,7 @@
 /** Tagged addresses and `translate_wan_addrs` in DNS and HTTP: a server, two client agents and a peer, as real processes. */
 import { randomBytes } from 'node:crypto'
 import t from 'tap'
-import { dig } from '../../agent/dns/client.ts'
+import { dig } from '../../agent/mesh/dns/client.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'
 
 t.setTimeout(600_000)

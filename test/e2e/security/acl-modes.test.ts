@@ -1,7 +1,7 @@
 // ACLs are switched off, to report, to enforce and off again under load between two services, with DNS, health queries and
 // registrations beside them. No request of a caller with the right token fails, and the report names whatever enforce denies.
 import t from 'tap'
-import { askUdp, digQuery } from '../../agent/dns/client.ts'
+import { askUdp, digQuery } from '../../agent/mesh/dns/client.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { fullPace, PacedTraffic } from '../../support/paced-traffic.ts'
 import { call, ClusterProcess, start, type Answer } from '../../support/processes.ts'

@@ -1,13 +1,13 @@
 /** DER in certificate signing requests: only a MeshError is thrown. Inputs are also signed as its key or attributes, to get past the signature check. */
 import assert from 'node:assert/strict'
 import { generateKeyPairSync, sign } from 'node:crypto'
-import { readSigningRequest } from '../../../src/agent/ca/csr.ts'
+import { readSigningRequest } from '../../../src/agent/identity/ca/csr.ts'
 import { bits, decode, encode, kindOf, membersOf, pem, sequence } from '../../../src/lib/tls/der.ts'
 import { createCsr } from '../../../src/lib/tls/signing-request.ts'
 import { infinityKey } from '../../support/infinity-key.ts'
 import { unlessRejected } from '../input.ts'
 
-export const covers = ['lib/tls/der.ts', 'agent/ca/csr.ts']
+export const covers = ['lib/tls/der.ts', 'agent/identity/ca/csr.ts']
 
 const { privateKey } = generateKeyPairSync('ec', { namedCurve: 'P-256' })
 const valid = Buffer.from(createCsr(privateKey, 'spiffe://example.consul/ns/default/dc/dc1/svc/api').split('-----')[2]!, 'base64')

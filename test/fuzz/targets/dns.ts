@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict'
 import { readdirSync, readFileSync } from 'node:fs'
 import packet from 'dns-packet'
-import { isEmptyNonTerminal, matchZone, parseForm, reverseAddress, zonesOf } from '../../../src/agent/dns/question.ts'
+import { isEmptyNonTerminal, matchZone, parseForm, reverseAddress, zonesOf } from '../../../src/agent/mesh/dns/question.ts'
 import { isPlain, readQuery } from '../../../src/wire/dns/query.ts'
 import { writeQuery, writeRefusal, writeReply, type Reply } from '../../../src/wire/dns/writer.ts'
 
-export const covers = ['wire/dns/query.ts', 'agent/dns/question.ts']
+export const covers = ['wire/dns/query.ts', 'agent/mesh/dns/question.ts']
 
 /** An OPT record with a client subnet. */
 const opt = Buffer.from('00002904d000000000000b0008000700011800c00002', 'hex')

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { generateKeyPairSync, X509Certificate } from 'node:crypto'
 import { createSecureContext, type TLSSocket } from 'node:tls'
-import { checkedGuest, describeCertificate } from '../../../src/agent/peering/guest-certificates.ts'
+import { checkedGuest, describeCertificate } from '../../../src/agent/mesh/peering/guest-certificates.ts'
 import { oids, pem, sequence, tagged } from '../../../src/lib/tls/der.ts'
 import { guestHost, guestHostProblem, guestNamePattern, parseGuestHost } from '../../../src/mesh/names/guest-names.ts'
 import type { Guest } from '../../../src/mesh/peering/guest.ts'
@@ -13,7 +13,7 @@ import { GuestCredentials } from '../../../src/proxy/gateway/guests/guest-identi
 import { extension, issue } from '../../support/partner-pki.ts'
 import { unlessRejected } from '../input.ts'
 
-export const covers = ['mesh/names/guest-names.ts', 'agent/peering/guest-certificates.ts', 'proxy/gateway/guests/guest-identity.ts']
+export const covers = ['mesh/names/guest-names.ts', 'agent/mesh/peering/guest-certificates.ts', 'proxy/gateway/guests/guest-identity.ts']
 
 const domain = 'guests.example'
 const [dnsName, uri] = ['billing.example', 'spiffe://example/billing']

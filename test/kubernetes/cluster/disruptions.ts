@@ -173,7 +173,7 @@ t.test('helm uninstall leaves nothing that blocks pods or namespaces (consul-k8s
   await t.resolves(sh('kubectl delete namespace shop staging isthmus --timeout 180s'))
 })
 
-// In CI: kubernetes/chart, kubernetes/resources and agent/peering/several-servers.
+// In CI: kubernetes/chart, kubernetes/resources and agent/mesh/peering/several-servers.
 t.test('three servers on etcd dial a peer, and survive the loss of their leader', { skip: onlyDeep }, async t => {
   const url = `https://${nodeAddress}:3379`
   const tls = '--cert-file ../lab.crt --key-file ../lab.key --trusted-ca-file ../ca.crt --client-cert-auth'

@@ -1,6 +1,6 @@
 // What a plan refuses of peers and routes because of their partition, and the names of upstreams in other partitions.
 import t from 'tap'
-import { surroundings } from '../../../src/agent/xds/envoy-plan.ts'
+import { surroundings } from '../../../src/agent/apis/xds/envoy-plan.ts'
 import { translate } from '../../../src/mesh/envoy/translate.ts'
 import { hostOf, parseForeignServiceName, parseMeshName } from '../../../src/mesh/plan/mesh-names.ts'
 import { compile, resourceKey, type GatewayPlan } from '../../../src/mesh/plan/plan.ts'

@@ -1,8 +1,8 @@
 // The addresses that `share --app` accepts, and the Host that an app gets.
 import t from 'tap'
 import { isDeepStrictEqual } from 'node:util'
-import { definitionOf } from '../../../src/agent/apps/managed-services.ts'
-import { appOf } from '../../../src/agent/snapshots/sidecar.ts'
+import { definitionOf } from '../../../src/agent/operations/apps/managed-services.ts'
+import { appOf } from '../../../src/agent/mesh/snapshots/sidecar.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { parseAppUrl } from '../../../src/mesh/catalog/app-url.ts'
 import { withChange } from '../../../src/mesh/catalog/managed-service.ts'

@@ -2,9 +2,9 @@
 // that it keeps the one it has while the agent does not sign. Time is a fake clock; the CA is the agent's own.
 import { X509Certificate } from 'node:crypto'
 import t from 'tap'
-import { CertificateAuthority } from '../../../src/agent/ca/authority.ts'
-import { Tables } from '../../../src/agent/catalog/tables/tables.ts'
-import { openEmbeddedStore } from '../../../src/agent/store/embedded.ts'
+import { CertificateAuthority } from '../../../src/agent/identity/ca/authority.ts'
+import { Tables } from '../../../src/agent/state/catalog/tables/tables.ts'
+import { openEmbeddedStore } from '../../../src/agent/state/store/embedded.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { encode } from '../../../src/lib/shape.ts'
 import { Leaf } from '../../../src/proxy/control/leaf.ts'

@@ -1,5 +1,5 @@
 // Starts the DNS server of an agent on a free loopback port, as agent.ts does.
-import { startDnsServer, type DnsServer, type DnsServerOptions } from '../../../src/agent/dns/server.ts'
+import { startDnsServer, type DnsServer, type DnsServerOptions } from '../../../src/agent/mesh/dns/server.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { TestAgent } from '../scenes/agent-parts.ts'
 

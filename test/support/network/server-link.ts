@@ -1,7 +1,7 @@
 // Stands for the connection of an agent to a server: calls reach the server's functions directly, until it is cut.
 import type { Duplex } from 'node:stream'
-import type { ServerLink } from '../../../src/agent/client/link/server-link.ts'
-import type { NodeCall } from '../../../src/agent/members/joined-node.ts'
+import type { ServerLink } from '../../../src/agent/apis/client/link/server-link.ts'
+import type { NodeCall } from '../../../src/agent/mesh/members/joined-node.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 
 export class TestLink implements ServerLink {

@@ -3,11 +3,11 @@
  * also starts the HTTP server; other servers are started by the tests that need them.
  */
 import { wireAgent } from '../../../src/agent/server-agent.ts'
-import { type AgentConfig, loadConfig } from '../../../src/agent/config/load.ts'
-import { httpOptions } from '../../../src/agent/listeners/http-api.ts'
-import type { ServerParts } from '../../../src/agent/http/parts.ts'
-import { type HttpServer, type HttpServerOptions, startHttpServer } from '../../../src/agent/http/server.ts'
-import type { Store } from '../../../src/agent/store/store.ts'
+import { type AgentConfig, loadConfig } from '../../../src/agent/identity/config/load.ts'
+import { httpOptions } from '../../../src/agent/wiring/listeners/http-api.ts'
+import type { ServerParts } from '../../../src/agent/apis/http/parts.ts'
+import { type HttpServer, type HttpServerOptions, startHttpServer } from '../../../src/agent/apis/http/server.ts'
+import type { Store } from '../../../src/agent/state/store/store.ts'
 import type { Clock } from '../../../src/lib/clock.ts'
 import { type Logger, type LogTap, silentLogger } from '../../../src/lib/log.ts'
 import type { AclSettings } from '../../../src/mesh/acl/settings.ts'

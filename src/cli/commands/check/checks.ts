@@ -1,6 +1,6 @@
 /**
  * The checks of `isthmus check`: the problems that `isthmus status` shows, TLS handshakes with the gateways of peers, and the clock and the
- * store of this machine. Rules about the cluster belong in agent/diagnostics.
+ * store of this machine. Rules about the cluster belong in agent/operations/diagnostics.
  */
 import { adviceOf, plainText, withCommands } from '../../../lib/text/advice.ts'
 import type { AgentClient } from '../../../api-client/client.ts'

@@ -4,7 +4,7 @@
  */
 import type { Command } from 'commander'
 import { statSync } from 'node:fs'
-import { addNewKey, addToKeyFile, formatKeys, keyFileOf, readKeyFile, type ClusterKey } from '../../../agent/store/cluster-key.ts'
+import { addNewKey, addToKeyFile, formatKeys, keyFileOf, readKeyFile, type ClusterKey } from '../../../agent/state/store/cluster-key.ts'
 import { replaceFile } from '../../../lib/host/replace-file.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { AgentClient } from '../../../api-client/client.ts'

@@ -1,6 +1,6 @@
-/** The flag `--apply` of `isthmus up`. The agent follows later changes (agent/apply/follow-files.ts). */
+/** The flag `--apply` of `isthmus up`. The agent follows later changes (agent/operations/apply/follow-files.ts). */
 import { isAbsolute } from 'node:path'
-import { readListing } from '../../../agent/apply/read-files.ts'
+import { readListing } from '../../../agent/operations/apply/read-files.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { printNotes } from '../../known-names.ts'

@@ -1,7 +1,7 @@
 /** The problems that `status` and `check` add to the agent's: those of a client agent's disk, of the installation, of the next boot, and of `--dns`. */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { namesCause } from '../../../agent/diagnostics/names-problems.ts'
+import { namesCause } from '../../../agent/operations/diagnostics/names-problems.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'

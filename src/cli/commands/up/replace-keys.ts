@@ -105,7 +105,7 @@ async function replaceOwnSecrets(host: Host, runner: Runner): Promise<void> {
   host.write('agent/management-token', `${SecretID}\n`, 0o600)
   for (const id of [...former, ...Object.values(accessors)])
     await host.client().call('DELETE', apiPath('/v1/acl/token/*', id), {}, [403, 404])
-  const { addNewKey, keyFileOf } = await import('../../../agent/store/cluster-key.ts')
+  const { addNewKey, keyFileOf } = await import('../../../agent/state/store/cluster-key.ts')
   addNewKey(keyFileOf(host.path('agent')))
   host.settings.applied &&= { ...host.settings.applied, agent: '', gateway: '', sidecars: '' }
   await converge(host, runner)

@@ -1,7 +1,7 @@
 /** Controls a host whose `isthmus up --foreground` runs in another process, and verifies that a host has stopped. */
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, realpathSync, statSync } from 'node:fs'
-import { holderOfDataDir, pidOfHolder } from '../../../agent/store/data-dir-lock.ts'
+import { holderOfDataDir, pidOfHolder } from '../../../agent/state/store/data-dir-lock.ts'
 import { pidRealm, processIdentity } from '../../../lib/host/process-identity.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { connectError, poll } from '../../poll.ts'

@@ -1,5 +1,5 @@
 /** Checks the names of `up --dns` at once, for `up`, `import`, `status` and `check`. The agent's result can be half a minute old. */
-import { namesFaultCause, namesProblem } from '../../../../agent/diagnostics/names-problems.ts'
+import { namesFaultCause, namesProblem } from '../../../../agent/operations/diagnostics/names-problems.ts'
 import { checkNames } from '../../../../proxy/capture/names-check.ts'
 import type { NamesFault } from '../../../../wire/host-names.ts'
 import { hostWideNames, type ImportRow, isShared } from '../../../../wire/imports.ts'

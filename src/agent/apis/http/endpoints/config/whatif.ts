@@ -1,0 +1,119 @@
+/**
+ * POST /v1/isthmus/whatif: previews a change of config entries without storing it. Unlike `isthmus whatif`, this endpoint runs in the
+ * server, so it tests only calls that the changed entries can affect, and fewer of them.
+ */
+import { plainText } from '../../../../../lib/text/advice.ts'
+import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
+import { configEntryName } from '../../../../../mesh/validation/config-entry-check.ts'
+import { isConfigEntryKind, type ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
+import { restrictionWarnings } from '../../../../../mesh/validation/restrictions.ts'
+import { EntrySet, readEntry, type EntryName } from '../../../../../mesh/validation/entry-set.ts'
+import type { CallEnds, Outcome } from '../../../../../mesh/explain/outcome.ts'
+import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../../../mesh/explain/what-if.ts'
+import { shown } from '../../../../../mesh/names/service-name.ts'
+import type { OutcomeJson, WhatIfAnswer } from '../../../../../wire/ui-views.ts'
+import { badRequest } from '../../errors.ts'
+import { handlerDemands } from '../../needs.ts'
+import { json } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import { type Call, type Route, route } from '../../route.ts'
+import { readRegistrations } from '../../ui/registrations.ts'
+import { observedServices } from '../../../../state/catalog/observed-services.ts'
+import { protocolNotes } from './protocol-notes.ts'
+import { warningsForWrite, warningSource } from './write-warnings.ts'
+import { RemoteCalls } from './whatif-remote.ts'
+import { runInSlices } from '../../../../../lib/time/slices.ts'
+import { withChange } from '../../../../../mesh/access/group-removal.ts'
+import { WhatIfRequest } from '../../../../../wire/api/config.ts'
+
+const limits = { entries: 16, cases: 5000, listed: 100 } as const
+
+async function preview({ body, caller, agent, unfiltered }: Call) {
+  const change = decodeBody(body, WhatIfRequest, { prefix: 'Request decoding failed' })
+  const count = change.write.length + change.delete.length
+  if (count === 0 || count > limits.entries) throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
+  const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
+  caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
+  const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
+  const after = withChange(before, write, remove, agent.config.datacenter)
+  const registrations = readRegistrations(unfiltered).value
+  const readable = (names: string[]) => caller.only(names, name => caller.may('service', 'read', name))
+  const services = readable([...registrations.services.values()].filter(each => each.isInMesh).map(each => each.name))
+  const others = [...registrations.services].filter(([key, { isInMesh }]) => !isInMesh && !registrations.gateways.has(key))
+  const isLinking = after.all('terminating-gateway').length + before.all('terminating-gateway').length > 0
+  const registered = { inMesh: services, outside: isLinking ? readable(others.map(([, { name }]) => name)) : [] }
+  const changed = [...write.map(each => ({ kind: each.kind, name: configEntryName(each) })), ...remove]
+  const remote = new RemoteCalls({ agent, caller, unfiltered }, before, after)
+  const isRead = ({ destination: { service, peer, partition } }: CallEnds) => Boolean(peer || partition) || readable([service]).length > 0
+  const scope = {
+    names: affectedNames(before, after, changed),
+    calls: remote.affected(services, changed).filter(isRead),
+    callersOf: (service: string) => readable(registrations.callersOf({ service, peer: '' })),
+    maxCases: limits.cases,
+  }
+  const steps = whatIf(
+    before,
+    after,
+    services,
+    {
+      datacenter: agent.config.datacenter,
+      defaultAction: agent.acl.defaultIntentionPolicy,
+      observed: observedServices(unfiltered),
+      registered,
+      obstacle: remote.obstacle,
+    },
+    scope,
+  )
+  const found = await runInSlices(steps)
+  const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
+  // Pass no stored entry, because `restrictionWarnings` already compares the old and new restrictions and shows their values.
+  const warnings = write
+    .flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered, caller })))
+    .map(plainText)
+  return json({
+    Changed: found.changed.slice(0, limits.listed).map(each => ({
+      Source: shown(each.call.source),
+      Destination: shown(each.call.destination),
+      Request: requestText(each),
+      Before: outcomeJson(each.before),
+      After: outcomeJson(each.after),
+    })),
+    ChangedCount: found.changed.length,
+    Breaks: found.changed.some(breaks),
+    Tried: found.tried,
+    Notes: [
+      ...restrictionWarnings(before, after),
+      ...gapsOf(found),
+      ...hidden,
+      ...warnings,
+      ...remove.flatMap(each => protocolNotes(unfiltered, each)),
+      ...remote.failoverNotes(scope.calls),
+    ],
+  } satisfies WhatIfAnswer)
+}
+
+function outcomeJson({ verdict, text, targets }: Outcome): OutcomeJson {
+  return { Verdict: verdict, Text: text, ...(verdict === 'unknown' && { Targets: targets.map(each => each.target) }) }
+}
+
+function entryOf(input: unknown, partition: string): ConfigEntry {
+  const read = readEntry(input, partition)
+  if (!read.ok) throw badRequest(read.problem.trim())
+  return read.entry
+}
+
+function nameOf({ kind, name }: { kind: string; name: string }): EntryName {
+  if (!isConfigEntryKind(kind)) throw badRequest(`invalid config entry kind: ${kind}`)
+  return { kind, name }
+}
+
+export const whatifRoutes: Route[] = [
+  route('POST', '/v1/isthmus/whatif', {
+    scope: 'partition',
+    needs: handlerDemands('what writing or deleting the entries needs'),
+    body: WhatIfRequest,
+    what: 'lists the calls that would get a different result if config entries were written or deleted',
+    isBlocked: prefixes => prefixes.some(prefix => '/v1/config'.startsWith(prefix)),
+    handler: preview,
+  }),
+]

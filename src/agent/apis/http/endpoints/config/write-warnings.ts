@@ -1,0 +1,128 @@
+/** The warnings for a write of a config entry. The API, `whatif` and the Kubernetes controller all get them here, so add a new group to `warningsForWrite`. */
+import type { AdviceText } from '../../../../../lib/text/advice.ts'
+import { namePortAdvice } from '../../../../../mesh/catalog/kubernetes.ts'
+import type { ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
+import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../../mesh/validation/config-entry-check.ts'
+import { datacenterNotes, defaultGroupNotes, entryNotes, overrideNotes, sharedCaNotes } from '../../../../../mesh/validation/entry-notes.ts'
+import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../../../mesh/validation/restrictions.ts'
+import { resolverTimeoutNotes } from '../../../../../mesh/validation/timeout-notes.ts'
+import { unknownPeerNotes } from '../../../../../mesh/validation/unknown-peer-notes.ts'
+import { beginsChain, compileWithChange } from '../../../../state/catalog/entries/chains.ts'
+import { edgeNotes } from '../../../../state/catalog/entries/edge-sources.ts'
+import type { Tables } from '../../../../state/catalog/tables/tables.ts'
+import { emptySubsetNotes } from '../../../../mesh/snapshots/empty-subsets.ts'
+import type { Call } from '../../route.ts'
+import { groupNotes } from './group-notes.ts'
+import { protocolNotes } from './protocol-notes.ts'
+import { hostSource, sourceAddressMeta } from '../../../../../mesh/catalog/source-address.ts'
+import { proxyKey } from '../../../../../wire/traffic-report.ts'
+import type { ProxyReports } from '../../../../mesh/traffic/proxy-reports.ts'
+import { lacksHostSource } from '../../../../../wire/proxy-capabilities.ts'
+
+interface Source {
+  tables: Tables
+  /** The tables filtered by the ACLs of the warnings' reader. */
+  visible: Pick<Tables, 'configEntry' | 'configEntries' | 'connectInstances'>
+  datacenter: string
+  trustDomain: string
+  reports?: Pick<ProxyReports, 'streamsOf' | 'hasEnvoys'>
+  /** True if the reader lacks `peering:read`, and so must not learn which peers exist. */
+  hidesPeers?: boolean
+}
+
+interface Write {
+  entry: ConfigEntry
+  /** The entry that the write replaces. Without it, no warning says that a restriction is kept or removed. */
+  stored?: ConfigEntry | undefined
+  /**
+   * True if other entries change together with this one. Warnings that compare it with the stored entries would then mislead, and are
+   * skipped.
+   */
+  isInBatch?: boolean
+  /** True if the writer lacks `mesh:write`, which limits the entry's exposed paths to the app's own port. */
+  exposesOwnPortOnly?: boolean
+}
+
+/**
+ * Returns all warnings for a write; call it before the write. For an entry that is already stored, it returns only the warnings that hold
+ * as long as the entry exists.
+ */
+export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly }: Write, source: Source): AdviceText[] {
+  const { tables, visible, datacenter } = source
+  const partition = tables.partitionName
+  const normal = normaliseConfigEntry(entry, partition)
+  return [
+    ...ownNotes(entry, datacenter, partition),
+    ...restrictionNotes(stored, normal),
+    ...renewalNotes(stored, keepRestrictions(stored, normal), () => visible.configEntry('exported-services', partition).value),
+    ...(isInBatch ? [] : relatedNotes(entry, source)),
+    ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
+    ...hostSourceNotes(entry, source),
+    ...(source.reports?.hasEnvoys ? overrideNotes(entry) : []),
+    ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name))),
+    ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
+    ...(isInBatch ? [] : routingNotes(normal, source)),
+  ]
+}
+
+/** The tables for the warnings of an API call, in which a warning names only services that the caller may read. */
+export function warningSource({ agent, unfiltered, caller }: Pick<Call, 'agent' | 'unfiltered' | 'caller'>): Source {
+  return {
+    tables: unfiltered,
+    visible: agent.tables,
+    datacenter: agent.config.datacenter,
+    trustDomain: agent.ca.trustDomain,
+    reports: agent.traffic.reports,
+    hidesPeers: !caller.authorizer.allows('peering', 'read'),
+  }
+}
+
+/** Warnings that depend only on the entry itself, so they can be shown to an unauthenticated caller. */
+export function ownNotes(entry: ConfigEntry, datacenter: string, partition: string): string[] {
+  return [
+    ...entryNotes(entry),
+    ...datacenterNotes(entry, datacenter),
+    ...sharedCaNotes(entry, partition),
+    ...defaultGroupNotes(entry, partition),
+  ]
+}
+
+/** Warnings about how the entry interacts with other config entries. */
+function relatedNotes(entry: ConfigEntry, { tables, visible }: Source): string[] {
+  const all = () => visible.configEntries().value
+  return [...resolverTimeoutNotes(entry, all), ...edgeNotes(entry, tables), ...furtherPortNotes(entry, tables, visible)]
+}
+
+function hostSourceNotes(entry: ConfigEntry, { visible, reports }: Source): string[] {
+  if (entry.kind !== 'service-defaults' || entry.meta?.[sourceAddressMeta] !== hostSource) return []
+  const sidecars = visible.connectInstances(entry.name).value
+  return sidecars.some(({ node, service }) => reports?.streamsOf(proxyKey(node.node, service.id)).some(lacksHostSource))
+    ? [`a sidecar of ${entry.name} cannot apply the source address "host", and so refuses all callers; for the remedy, run: isthmus check`]
+    : []
+}
+
+function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['visible']): string[] {
+  if (entry.kind !== 'service-intentions') return []
+  const callers = entry.sources.filter(each => !each.peer && !each.partition && (each.permissions?.length || entry.jwt?.providers?.length))
+  const pods =
+    callers.length > 0 ? visible.connectInstances(entry.name).value.flatMap(({ node }) => tables.pod(node.address).value ?? []) : []
+  const ports = [...new Set(pods.flatMap(pod => (pod.names[0]!.service === entry.name ? pod.ports : [])))].join(', ')
+  if (ports === '') return []
+  const names = callers.map(each => each.name).join(', ')
+  return [
+    `${names} cannot call the further ports of ${entry.name} (${ports}), where requests are not checked; to allow one, ${namePortAdvice}`,
+  ]
+}
+
+function routingNotes(entry: ConfigEntry, source: Source): string[] {
+  if (!beginsChain(entry.kind) && entry.kind !== 'sameness-group') return []
+  // Skip an invalid entry: these warnings expect valid entries, and the write refuses an invalid one anyway.
+  if (checkConfigEntry(entry, source.tables.partitionName) !== undefined) return []
+  return [...subsetNotes(entry, source), ...groupNotes(entry, source)]
+}
+
+function subsetNotes(entry: ConfigEntry, { tables, visible, datacenter, trustDomain }: Source): string[] {
+  if (!beginsChain(entry.kind)) return []
+  const name = configEntryName(entry)
+  return emptySubsetNotes(compileWithChange(tables, { service: name, datacenter, trustDomain }, { kind: entry.kind, name, entry }), visible)
+}

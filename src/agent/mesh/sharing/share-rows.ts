@@ -1,0 +1,159 @@
+/**
+ * Lists shares with their effective access. There is a row for each intention of a peer's caller, and for each caller that reaches an
+ * exported name through the intentions of a route's target. For a call, the most specific row applies.
+ */
+import { commandsIn, plainText } from '../../../lib/text/advice.ts'
+import { compareText } from '../../../lib/collections/order.ts'
+import { chainNames } from '../../state/catalog/entries/chains.ts'
+import { Tables } from '../../state/catalog/tables/tables.ts'
+import type { SharingView } from './sharing-view.ts'
+import { isReadable, passingText } from '../../../mesh/access/access-text.ts'
+import { type NameAccess, isNamed } from '../../../mesh/access/partner-access.ts'
+import { routeNotes, unenforcedNotes } from '../../../mesh/access/route-notes.ts'
+import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
+import { auditNote } from '../../../mesh/authorization/intention-sources.ts'
+import { IntentionSource, ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
+import { limitOfPeer, quotaText } from '../../../mesh/config/quotas.ts'
+import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
+import { nameKey } from '../../../mesh/names/service-name.ts'
+import { consumersIn, isExportedToPeer, namesExportedTo } from '../../../mesh/routing/exported.ts'
+import { isOfCommand, kubectlName, resourcesOfItem } from '../../../mesh/sharing/claims.ts'
+import { type ShareState, expiryOf, hasExpired, isRevocation, wasDenied } from '../../../mesh/sharing/share-state.ts'
+import { grantsAccess, hasExpiredEarly, renewalAdvice, requestTermsOf, sharedMembers } from '../../../mesh/sharing/shares.ts'
+import { type Suspension, resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
+import type { ShareRow } from '../../../wire/shares.ts'
+import { groupOf } from '../../../mesh/sharing/group-expansion.ts'
+
+type Visible = Pick<Tables, 'configEntry' | 'configEntries'>
+
+/** `visible` has the config entries that the reader may read. Without `peers`, the shares with all peers are listed. */
+export function shareRows(view: SharingView, visible: Visible, peers?: readonly string[]): ShareRow[] {
+  const wanted = peers && new Set(peers)
+  const isWanted = (peer: string | undefined): peer is string => Boolean(peer) && (wanted?.has(peer!) ?? true)
+  const exports = visible.configEntry('exported-services', view.tables.partitionName).value
+  const { peerLimits } = visible.configEntry('mesh', 'mesh').value ?? {}
+  const resolver = (name: string) => visible.configEntry('service-resolver', name).value
+  const row = (Service: string, Peer: string, ...details: Partial<ShareRow>[]): ShareRow => {
+    const Members = sharedMembers({ exports, resolver }, Service, Peer)
+    const common: ShareRow = {
+      Service,
+      Peer,
+      Caller: '',
+      State: 'export-only',
+      Access: view.mayRead(Service) ? 'no intention' : 'unknown to this token',
+      Exported: Service === '*' ? namesExportedTo(exports, Peer).size > 0 : isExportedToPeer(exports, Service, Peer),
+      ExpiresAt: '',
+      Limits: '',
+      PeerLimits: quotaText(limitOfPeer(peerLimits, Peer)),
+      ...(Members.length > 0 && { Members }),
+      HostHeader: hostHeaderOf(visible.configEntry('service-defaults', Service).value),
+    }
+    return Object.assign(common, ...details)
+  }
+  const rows = visible
+    .configEntries('service-intentions')
+    .value.flatMap(entry =>
+      entry.sources
+        .filter(each => isWanted(each.peer))
+        .map(each => row(entry.name, each.peer!, effectiveColumns(view.access.of(each, entry.name), view), storedColumns(entry, each))),
+    )
+  const members = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
+  for (const name of chainNames(visible).value.filter(each => view.access.otherTargets(each).length > 0))
+    for (const peer of consumersIn(exports, name).filter(each => isWanted(each) && !members.has(`${name}@${each}`)))
+      for (const access of decidedByTargets(name, peer, view)) rows.push(row(name, peer, effectiveColumns(access, view)))
+  const listed = new Set([...members, ...rows.map(each => `${nameKey(each.Service)}@${each.Peer}`)])
+  for (const { name, consumers } of exports?.services ?? [])
+    for (const consumer of consumers) {
+      const { peer } = consumer
+      if (!isWanted(peer) || listed.has(`${nameKey(name)}@${peer}`)) continue
+      listed.add(`${nameKey(name)}@${peer}`)
+      rows.push(row(name, peer, groupColumn(consumer)))
+    }
+  const exportedMembers = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
+  return rows
+    .filter(each => each.Caller !== '' || !exportedMembers.has(`${each.Service}@${each.Peer}`))
+    .sort((a, b) => compareText(a.Service, b.Service) || compareText(a.Peer, b.Peer) || compareText(a.Caller, b.Caller))
+}
+
+export function suspensionRows(suspension: Suspension): ShareRow[] {
+  const row = {
+    Peer: suspension.peer,
+    Caller: '',
+    State: 'suspended',
+    Access: 'denied',
+    Exported: false,
+    ExpiresAt: '',
+    Limits: '',
+    PeerLimits: '',
+  } as const
+  const Suspension = { Text: suspensionText(suspension), Advice: plainText(resumeAdvice(suspension)) }
+  return (suspension.services ?? ['*']).map(Service => Object.assign({ Service, Suspension }, row))
+}
+
+/** Returns the callers of a routed name that have no intention there, and whose access the other rows would misstate. */
+function decidedByTargets(name: string, peer: string, { access, mayRead }: SharingView): NameAccess[] {
+  const stored = new Set(sourcesFrom(access.entries.intentions(name), { peer }).map(each => each.name))
+  const all = access.ofOrigin({ peer }, name)
+  const others = all.at(-1)!
+  return all.filter(each => {
+    if (stored.has(each.caller.name) || !isReadable(each, mayRead)) return false
+    if (each !== others && !isNamed(each) && (each.own.source?.name ?? '*') === '*') return false
+    return each.isOpen || each.own.requests !== 'none' || others.isOpen
+  })
+}
+
+function effectiveColumns(access: NameAccess, view: SharingView): Partial<ShareRow> {
+  const Notes = [...routeNotes(access, view), ...(access.own.reason === 'audit' ? [auditNote(access.own.source!.destination)] : [])]
+  const { name, caller, own, isOpen } = access
+  const isBlocked =
+    !isOpen &&
+    own.requests !== 'none' &&
+    own.source!.name === caller.name &&
+    own.source!.destination !== '*' &&
+    view.isExported(name, caller.peer!) &&
+    isReadable(access, view.mayRead)
+  const Targets = view.access.otherTargets(access.name).filter(view.mayRead)
+  return {
+    Caller: access.caller.name,
+    State: stateOf(access),
+    Access: passingText(access, view.mayRead),
+    ...(access.isOpen && !access.exact && { PartnerAccess: passingText(access, view.mayRead, true) }),
+    ExpiresAt: access.expiresAt ?? '',
+    Limits: quotaText(access.limits),
+    ...(unenforcedNotes(access, view).length > 0 && { IsUnenforced: true }),
+    ...(isBlocked && { IsBlocked: true }),
+    ...(Targets.length > 0 && { Targets }),
+    ...(Notes.length > 0 && { Notes: Notes.map(plainText), Commands: commandsIn(...Notes) }),
+  }
+}
+
+function stateOf({ own, isOpen }: NameAccess): ShareState {
+  if (own.reason === 'audit' && !grantsAccess(own.source!)) return 'audited'
+  if (isOpen || own.requests !== 'none') return 'active'
+  return own.reason === 'expired' && (own.source!.action !== 'deny' || hasExpired(own.source!)) ? 'expired' : 'denied'
+}
+
+function groupColumn(item: object): Partial<ShareRow> {
+  return groupOf(item) ? { Group: groupOf(item) } : {}
+}
+
+function storedColumns(entry: ServiceIntentions, source: IntentionSource): Partial<ShareRow> {
+  const { paths, methods } = requestTermsOf(source) ?? {}
+  const item = { type: 'source', source } as const
+  const isDenied = hasExpired(source) ? wasDenied(source) : !grantsAccess(source)
+  const renewal = expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()) : undefined
+  return {
+    ExpiresAt: expiryOf(source) ?? '',
+    Limits: quotaText(source.limits),
+    Renewal: renewal?.Advice,
+    Command: renewal?.Command,
+    ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
+    Resource: isOfCommand(entry, item) ? undefined : resourcesOfItem(entry, item).map(kubectlName)[0],
+    ...(!isRevocation(source) && groupColumn(source)),
+    Paths: paths,
+    Methods: methods,
+    RequestsPerSecond: source.limits?.requestsPerSecond,
+    RequestsMaxBurst: source.limits?.requestsMaxBurst,
+    MaxConcurrentRequests: source.limits?.maxConcurrentRequests,
+  }
+}

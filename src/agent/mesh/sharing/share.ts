@@ -1,0 +1,85 @@
+/** The operation `share`: exports services to peers and allows their callers, in one transaction. */
+import { advised, isthmus } from '../../../lib/text/advice.ts'
+import { MeshError } from '../../../lib/errors.ts'
+import { share } from '../../../mesh/access/share.ts'
+import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
+import type { App } from '../../../mesh/catalog/managed-service.ts'
+import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
+import type { Difference } from '../../../mesh/sharing/differences.ts'
+import { expiryOf } from '../../../mesh/sharing/share-state.ts'
+import {
+  type PeerCaller,
+  type ShareEntries,
+  type ShareEntry,
+  deniedIfExpired,
+  grantsAccess,
+  isCaller,
+} from '../../../mesh/sharing/shares.ts'
+import type { ShareRequest } from '../../../wire/shares.ts'
+import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/config-entries.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { refineActor } from '../../state/lib/actor.ts'
+import { commitAppShare } from './apps.ts'
+import { diffOf, replacesTerms } from './share-diff.ts'
+import { inheritanceNotes } from './share-notes.ts'
+import { type Shared, demandHttp, demandReachableByGuests, readShareRequest } from './share-request.ts'
+
+export interface Share extends Omit<ShareRequest, 'resume'> {
+  /** The request then names one service, whose app gets this address in the same transaction. */
+  hosted?: { node: string; app: App } | undefined
+}
+
+export interface ShareOutcome extends Shared {
+  changes: ShareChange[]
+  differences: Difference[]
+  /** True if the share has replaced terms that allowed calls. */
+  replacesTerms: boolean
+  /** Names the wildcard shares from which first shares inherit terms. */
+  notes: string[]
+}
+
+/** `permit` throws unless the client may write the entries. */
+export async function shareServices(
+  { dryRun, hosted, ...request }: Share,
+  { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
+  permit: (entries: ShareEntry[]) => ShareEntry[],
+): Promise<ShareOutcome> {
+  const { ttlMs, ...given } = request
+  const shared = { ...readShareRequest(request), protocol: hosted && parseAppUrl(hosted.app.url).protocol }
+  const { services, callers, members } = shared
+  demandReachableByGuests(shared, tables)
+  demandHttp({ ...given, ...shared }, tables)
+  const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
+  const hasExpiry = (service: string, caller: PeerCaller) =>
+    tables.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
+  if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
+    refineActor({ operation: 'share renewal' })
+  const terms = { ...given, members, expiresAt }
+  let notes: string[] = []
+  const review = (next: ShareEntry[], entries: ShareEntries) => {
+    if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(entries.intentions(service), caller))))
+      throw new MeshError('bad-request', advised`the share has ended, so nothing was changed; "${isthmus`share`}" lists the active ones`)
+    notes = inheritanceNotes(shared, terms, entries)
+    return permit(next)
+  }
+  const changes = await (hosted
+    ? commitAppShare({ ...hosted, service: services[0]!, callers, terms, isDryRun: dryRun }, { tables, configEntries }, review)
+    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun))
+  return { ...shared, changes, differences: diffOf(changes), replacesTerms: changes.some(replacesTerms), notes }
+}
+
+function isActive(entry: ServiceIntentions | undefined, caller: PeerCaller): boolean {
+  return entry?.sources.some(each => isCaller(each, caller) && grantsAccess(deniedIfExpired(each, Date.now()))) ?? false
+}
+
+/** Removes the denial that `unshare` has left for a caller, so that a wildcard share applies to it again. */
+export async function removeDenial(
+  { service, caller, isDryRun }: { service: string; caller: PeerCaller; isDryRun: boolean | undefined },
+  configEntries: ConfigEntries,
+): Promise<void> {
+  await configEntries.changeShares(entries => {
+    const entry = entries.intentions(service)
+    const sources = entry?.sources.filter(each => !isCaller(each, caller) || each.action !== 'deny') ?? []
+    return entry && sources.length < entry.sources.length ? [{ ...entry, sources }] : []
+  }, isDryRun)
+}

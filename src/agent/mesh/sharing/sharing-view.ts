@@ -1,0 +1,56 @@
+/** The effective access of partners in one partition, as one reader may see it. A view does not follow later changes of config entries. */
+import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
+import type { NoteContext } from '../../../mesh/access/route-notes.ts'
+import { isExportedToPeer, terminatesTls, hasConsumer } from '../../../mesh/routing/exported.ts'
+import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
+import type { ProxyStream, ConcernedProxies } from '../../../wire/server-link.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { CheckServiceNode } from '../../../mesh/catalog/service.ts'
+
+export interface SharingSource {
+  tables: Tables
+  datacenter: string
+  /** Returns true if the reader may read the intentions of the service. Default: all. */
+  mayRead?: NoteContext['mayRead']
+  /** The connected proxies, if they are known. */
+  proxies?: readonly ProxyStream[]
+}
+
+export interface SharingView extends NoteContext {
+  tables: Tables
+  access: PartnerAccess
+}
+
+export function storedEntries(tables: Pick<Tables, 'configEntry'>): EntrySet['get'] {
+  return (kind, name) => tables.configEntry(kind, name).value
+}
+
+export function sharingView(
+  { tables, datacenter, mayRead = () => true, proxies = [] }: SharingSource,
+  get = storedEntries(tables),
+): SharingView {
+  const partition = tables.partitionName
+  const access = new PartnerAccess(routedEntries(get, { partition, datacenter }))
+  const exports = get('exported-services', partition)
+  const incapable = proxies.filter(each => !each.capabilities?.includes('called-names'))
+  const incapableProxy = (name: string, target: string, peer: string) => {
+    const isGuest = tables.peering(peer).value?.guest !== undefined
+    const terminates = (gateway: CheckServiceNode) => isGuest || terminatesTls(access.entries.chain!(name)!, gateway.service.proxy.config)
+    const gateways = tables.gateways().value
+    const instances = [...gateways.filter(terminates), ...(gateways.every(terminates) ? [] : tables.connectInstances(target).value)]
+    const found = incapable.find(({ node, proxyId }) => instances.some(each => each.node.node === node && each.service.id === proxyId))
+    const proxy = found?.kind === 'mesh-gateway' ? 'a mesh gateway' : 'a sidecar there'
+    return found && `${proxy} ${found.isEnvoy ? 'is an Envoy' : 'or its agent runs an earlier release'}`
+  }
+  return { tables, access, mayRead, incapableProxy, isExported: (service, peer) => isExportedToPeer(exports, service, peer) }
+}
+
+/** Selects the proxies that apply the shares of these names across routes. Undefined if there are no such routes. */
+export function proxiesOfRoutes(source: SharingSource, names: readonly string[]): ConcernedProxies | undefined {
+  const { tables, access } = sharingView(source)
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  const targets = names.filter(name => hasConsumer(exports, name, () => true)).flatMap(name => access.otherTargets(name))
+  if (targets.length === 0) return undefined
+  const services = [...new Set([...targets, ...tables.configEntries('terminating-gateway').value.map(each => each.name)])]
+  return { services, meshGateways: true, revision: 0 }
+}

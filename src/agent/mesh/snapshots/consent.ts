@@ -1,0 +1,51 @@
+/**
+ * Applies the `imported-services` entries, which say who may call a peer's services, to the snapshot of one caller: a sidecar, or an
+ * ingress or API gateway under its own name.
+ */
+import { importsOfCaller, mayImport } from '../../../mesh/authorization/imports.ts'
+import { hasEnded } from '../../../mesh/peering/peering.ts'
+import { endAdvice, endedShareOf, endText } from '../../../mesh/sharing/terms.ts'
+import type { Self } from '../../../mesh/snapshot/snapshot.ts'
+import type { NodeService } from '../../../mesh/catalog/service.ts'
+import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+
+/** The name in the proxy's certificate. */
+export function callerOf({ kind, service, proxy }: NodeService): string {
+  return kind === 'connect-proxy' ? (proxy.destinationServiceName ?? '') : service
+}
+
+/** The caller's name if it may not call the service; otherwise undefined. */
+export function refusedCaller(
+  proxy: NodeService,
+  service: string,
+  peer: string,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): string | undefined {
+  return mayImport(storedImportsOf(peer, tables, builder), callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
+}
+
+/** Returns the protocol and an error text if the peer has reported that it no longer shares the service with this caller. */
+export function endedShare(
+  proxy: NodeService,
+  service: string,
+  peer: string,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): ({ protocol: string } & ShareEnd) | undefined {
+  const peering = builder.read(tables.peering(peer))
+  const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, callerOf(proxy)) : undefined
+  return ended && { protocol: ended.protocol, ...shareEndOf(endText(ended, peer), endAdvice(ended, peer)) }
+}
+
+type ShareEnd = ReturnType<typeof shareEndOf>
+
+export function shareEndOf(cause: string, next: string) {
+  return { shareEnd: `${cause}; ${next}`, shareEndParts: { cause, next } }
+}
+
+export function consentOf(proxy: NodeService, builder: SnapshotBuilder, { tables }: SnapshotContext): Pick<Self, 'imports'> {
+  const entries = builder.read(tables.configEntries('imported-services'))
+  return entries.length === 0 ? {} : { imports: importsOfCaller(entries, callerOf(proxy)) }
+}

@@ -1,0 +1,51 @@
+/**
+ * Collects the host names of imported services that a sidecar resolves. In a pod, the name of a local Kubernetes Service takes precedence
+ * over an imported host pattern, even if the Service has no ready pod. Two clusters often have the same pod host names, and calls to a
+ * local broker that restarts must not go to the peer's broker. A Service of the type ExternalName becomes an alias of the mesh name or
+ * imported host that it points to.
+ */
+import { domainOf, serviceOfHost, type ImportedHost } from '../../../mesh/names/imported-hosts.ts'
+import { importedHosts } from '../../../mesh/authorization/imports.ts'
+import { podMeta, type ExternalName } from '../../../mesh/catalog/kubernetes.ts'
+import { parseMeshName, type HostNames } from '../../../mesh/plan/mesh-names.ts'
+import type { NodeService } from '../../../mesh/catalog/service.ts'
+import type { ReadSet } from '../../state/catalog/tables/read-set.ts'
+import type { SnapshotTables } from './snapshot-builder.ts'
+
+type Source = Pick<SnapshotTables, 'configEntries' | 'clusterIps' | 'externalNames'>
+
+export function hostNamesOf(sidecar: Pick<NodeService, 'meta' | 'proxy'>, reads: ReadSet, tables: Source): HostNames {
+  const imported = importedNames(sidecar.meta, reads, tables)
+  const aliases = sidecar.meta?.[podMeta.uid] ? reads.read(tables.externalNames()).flatMap(each => aliasesOf(each, sidecar, imported)) : []
+  if (aliases.length === 0) return imported
+  const localHosts = imported.localHosts?.filter(host => !aliases.some(each => each.host === host))
+  // List the ExternalName aliases last. The first exact match wins, so an alias cannot redirect a host that the operator has imported.
+  return { importedHosts: [...(imported.importedHosts ?? []), ...aliases], ...(localHosts?.length && { localHosts }) }
+}
+
+/**
+ * Returns the hosts of an ExternalName Service. With transparent proxying, the app's resolver expands short names. Otherwise the sidecar
+ * gets the name as written in the URL, and needs the short forms too.
+ */
+function aliasesOf(
+  { namespace, name, domain, target }: ExternalName,
+  { meta, proxy }: Pick<NodeService, 'meta' | 'proxy'>,
+  imported: HostNames,
+): ImportedHost[] {
+  const found = parseMeshName(target, { ...imported, datacenter: '' })
+  if (!found || found.partition) return []
+  const short = [`${name}.${namespace}.svc`, `${name}.${namespace}`, ...(namespace === meta?.[podMeta.namespace] ? [name] : [])]
+  const hosts = [`${name}.${namespace}.svc.${domain}`, ...(proxy.mode === 'transparent' ? [] : short)]
+  return hosts.map(host => ({ host, peer: found.peer, service: found.service }))
+}
+
+function importedNames(meta: NodeService['meta'], reads: ReadSet, tables: Source): HostNames {
+  const all = importedHosts(reads.read(tables.configEntries('imported-services')))
+  if (all.length === 0) return {}
+  if (!meta?.[podMeta.uid] || all.every(each => domainOf(each) === each.host)) return { importedHosts: all }
+  const local = new Set(reads.read(tables.clusterIps()).flatMap(each => each.hosts))
+  // Drop a pattern whose domain is a local Service, because the host names of that Service's pods are one label below its name.
+  const hosts = all.filter(each => domainOf(each) === each.host || !local.has(domainOf(each)))
+  const localHosts = [...local].filter(host => serviceOfHost(hosts, host)?.isPattern).sort()
+  return { importedHosts: hosts, ...(localHosts.length > 0 && { localHosts }) }
+}

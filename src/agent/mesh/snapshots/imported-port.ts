@@ -1,0 +1,39 @@
+/** The parts of a snapshot that only the ports of `import --listen` and the names of `up --dns` have. */
+import { shareEndOf } from './consent.ts'
+import { importedHosts, importedOrigins } from '../../../mesh/authorization/imports.ts'
+import { allowedOrigins } from '../../../mesh/catalog/managed-service.ts'
+import type { Upstream } from '../../../mesh/catalog/service.ts'
+import { holdPortKey } from '../../../mesh/catalog/single-host.ts'
+import { hostsOfService } from '../../../mesh/names/imported-hosts.ts'
+import { nameKey } from '../../../mesh/names/service-name.ts'
+import { protocolIn } from '../../../mesh/sharing/terms.ts'
+import type { UpstreamResource } from '../../../mesh/snapshot/snapshot.ts'
+import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
+import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+
+export function webAccessOf(
+  { upstream, isHostWide }: { upstream: Upstream; isHostWide?: boolean },
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): Pick<UpstreamResource, 'webAccess' | 'nameAccess'> {
+  const own = allowedOrigins(upstream)
+  if (own === undefined && !isHostWide) return {}
+  const { destinationName, destinationPeer: peer = '' } = upstream
+  const service = nameKey(destinationName)
+  const entries = storedImportsOf(peer, tables, builder)
+  const origins = [...new Set([...(own ?? []), ...importedOrigins(entries, service, peer)])]
+  const hosts = hostsOfService(importedHosts(entries), { service, peer: nameKey(peer) })
+  return { ...(own && { webAccess: { origins, hosts } }), ...(isHostWide && { nameAccess: { origins, hosts } }) }
+}
+
+/**
+ * Keeps a port open while its peer does not export the service, so that no other program takes the port and its calls. Returns a target
+ * that refuses every call, or undefined unless the upstream asks to hold its port.
+ */
+export function heldTarget(upstream: Upstream, builder: SnapshotBuilder, context: SnapshotContext) {
+  const { destinationName: service, destinationPeer: peer = '', config } = upstream
+  if (config?.[holdPortKey] !== true) return undefined
+  const protocol = protocolIn(builder.read(context.tables.peering(peer))?.terms, service)
+  const shareEnd = shareEndOf(`${peer} does not share it with this cluster`, `ask the operator of ${peer}`)
+  return { service, peer, protocol, sni: '', spiffeIds: [], endpoints: '', ...shareEnd }
+}

@@ -1,0 +1,37 @@
+/** Adds up what the proxies of a service report about the targets of one upstream. */
+import { shown } from '../../../mesh/names/service-name.ts'
+import type { AvoidedTarget, Target, TrafficReport, UpstreamCounts } from '../../../wire/traffic-report.ts'
+import { RateSum } from './rate-sum.ts'
+
+export class TargetSum {
+  /** Set if a proxy sends all calls of this upstream to one service of a peer or of another partition. */
+  only: Target | undefined
+  /** Denied requests per second, keyed by the qualified name of the target. */
+  readonly denials = new Map<string, { target: Target; rate: number }>()
+  readonly failovers = new Set<string>()
+  /** The calls that services of peers have served, by qualified name. */
+  readonly served = new Map<string, { target: Target; sum: RateSum }>()
+  /** The left targets and ejected instances, each with the earliest trial of any proxy. */
+  readonly avoided = new Map<string, AvoidedTarget>()
+
+  add(
+    { target, deniedBy = [], failovers = [], servedBy = [], avoided = [] }: UpstreamCounts,
+    report: Pick<TrafficReport, 'windowMs' | 'boundsMs'>,
+  ): void {
+    this.only ??= target
+    for (const { count, ...by } of deniedBy) {
+      const rate = (this.denials.get(shown(by))?.rate ?? 0) + (count * 1000) / report.windowMs
+      this.denials.set(shown(by), { target: by, rate })
+    }
+    for (const each of failovers) this.failovers.add(each)
+    for (const each of servedBy) {
+      const served = this.served.get(shown(each)) ?? { target: { service: each.service, peer: each.peer }, sum: new RateSum() }
+      served.sum.add(each, report)
+      this.served.set(shown(each), served)
+    }
+    for (const each of avoided) {
+      const key = `${each.name}\0${each.endpoint ?? ''}`
+      if ((each.nextTrialMs ?? Infinity) <= (this.avoided.get(key)?.nextTrialMs ?? Infinity)) this.avoided.set(key, each)
+    }
+  }
+}

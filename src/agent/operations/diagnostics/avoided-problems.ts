@@ -1,0 +1,36 @@
+/** Reports the targets that callers have left, and the instances that they have ejected, with the cause and the next trial. */
+import { groupBy } from '../../../lib/collections/group-by.ts'
+import { listed } from '../../../lib/text/listed.ts'
+import { avoidanceText } from '../../../mesh/records/avoidance.ts'
+import type { AvoidedTraffic, UpstreamTraffic } from '../../../mesh/records/traffic-summary.ts'
+import type { Found } from './problems.ts'
+
+const maxNamed = 3
+
+/** `between` names the calls, as in "from web to api". */
+export function* ofAvoided({ avoided = [], failovers = [] }: UpstreamTraffic, between: string): Generator<Found> {
+  const instead = failovers.length > 0 ? `, and go to ${failovers.join(', ')}` : ''
+  for (const { target, peer, cause, nextTrialSeconds } of avoided.filter(each => each.endpoint === undefined)) {
+    const text = `Calls ${between} have left ${target} (${avoidanceText(cause, nextTrialSeconds)})${instead}.`
+    yield {
+      kind: 'target-left',
+      peer,
+      text,
+      advice: peer === '' ? 'Look at the app and at what it calls.' : `Tell the operator of ${peer}.`,
+    }
+  }
+  const ejected = avoided.filter(each => each.endpoint !== undefined)
+  for (const instances of groupBy(ejected, each => each.target).values()) {
+    const { target, peer } = instances[0]!
+    const text = `Calls ${between} avoid ${listed(instances.map(instanceText), maxNamed)} of ${target}.`
+    const advice =
+      peer === ''
+        ? 'Look at the app and the sidecar there; their health checks pass.'
+        : `Tell the operator of ${peer}; there, "isthmus why" for these calls lists the instances with their keys.`
+    yield { kind: 'instance-ejected', peer, text, advice }
+  }
+}
+
+function instanceText({ endpoint, cause, nextTrialSeconds }: AvoidedTraffic): string {
+  return `${endpoint ? `the instance ${endpoint}` : 'an instance'} (${avoidanceText(cause, nextTrialSeconds)})`
+}

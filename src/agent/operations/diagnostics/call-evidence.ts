@@ -1,0 +1,174 @@
+/**
+ * Decides when a problem of calls has ended. A pause of the callers proves nothing, so the problem lasts until a call succeeds or its share
+ * is gone. The proxies remember the outcome of the latest calls (proxy/control/call-outcomes.ts).
+ */
+import { groupBy } from '../../../lib/collections/group-by.ts'
+import { type Authorizer, managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
+import { identityOf } from '../../../mesh/records/problem-identity.ts'
+import type { ProblemKind } from '../../../mesh/records/problem-kinds.ts'
+import { type Problem, type Rates, shortTime } from '../../../mesh/records/traffic-summary.ts'
+import { isShared } from '../../../wire/imports.ts'
+import type { Subject } from '../../../wire/notified-problems.ts'
+import { type CallOutcome, outcomeLimits, type TrafficReport, trafficWindowMs } from '../../../wire/traffic-report.ts'
+import { VisibleTables } from '../../state/catalog/tables/visible-tables.ts'
+import { importRows } from '../../mesh/sharing/import-rows.ts'
+import { shareRows } from '../../mesh/sharing/share-rows.ts'
+import { sharingView } from '../../mesh/sharing/sharing-view.ts'
+import { isUnusedApp } from '../../mesh/traffic/registered-proxies.ts'
+import { type ServiceRows, type TrafficRows, type TrafficScene, trafficRows } from '../../mesh/traffic/traffic-rows.ts'
+import { problemsOf } from './problems.ts'
+
+const failedCalls: readonly string[] = [
+  'app-failing',
+  'upstream-failing',
+  'upstream-refusing',
+  'calls-denied',
+  'intention-missing',
+] satisfies ProblemKind[]
+
+/** A window ends at a sample, so it can be this long. */
+const longestWindowMs = 1.5 * trafficWindowMs
+
+function sideOf({ kind, source, destination }: Subject): CallOutcome['side'] {
+  // Without a destination, the calls are denied by a quota, whoever makes them.
+  if (kind === 'calls-denied' || kind === 'intention-missing') return destination === '' ? 'app' : 'caller'
+  return source === '' ? 'app' : 'upstream'
+}
+
+export class CallEvidence {
+  readonly #scene: TrafficScene
+  readonly #services: Map<string, ServiceRows>
+  readonly #rows: TrafficRows
+  readonly #outcomes = new Map<string, Map<string, CallOutcome[]>>()
+  #shares: Set<string> | undefined
+  #imports: Set<string> | undefined
+
+  constructor(rows: TrafficRows, scene: TrafficScene) {
+    this.#rows = rows
+    this.#scene = scene
+    this.#services = new Map(rows.services.map(each => [nameKey(each.traffic.service), each]))
+  }
+
+  /** True if the failed calls are still in the window, but calls work again at every proxy that had them. */
+  isRecovered(problem: Subject): boolean {
+    const failed = this.#outcomesOf(problem).filter(({ failedMs = Infinity }) => failedMs <= longestWindowMs)
+    return failed.length > 0 && failed.every(each => each.isRecovered)
+  }
+
+  /** Returns the problems of calls that have all failed before the window, and that are not among `current`. */
+  lasting(current: readonly Problem[], by: Authorizer): Problem[] {
+    const scene = this.#scene
+    if (!scene.heard.some(({ reports }) => reports.some(({ report }) => report.outcomes?.some(each => each.failure)))) return []
+    const heard = scene.heard.map(each => ({ ...each, reports: each.reports.map(one => ({ ...one, report: lastFailures(one.report) })) }))
+    const known = new Set(current.map(identityOf))
+    return problemsOf(trafficRows({ ...scene, heard }, by), { lacksGateway: false }, []).flatMap(problem => {
+      const outcomes = known.has(identityOf(problem)) ? [] : this.#outcomesOf(problem)
+      const ageMs = Math.min(...outcomes.map(each => (each.failure ? each.failedMs! : Infinity)))
+      const isOver = ageMs === Infinity || outcomes.some(({ succeededMs = Infinity }) => succeededMs < ageMs) || this.isGone(problem)
+      return isOver ? [] : aged(problem, ageMs)
+    })
+  }
+
+  /** True if the window has a successful call of the kind that the problem is about. */
+  hasSuccess(problem: Subject): boolean {
+    const { service, peer, source, destination } = problem
+    if (service === '') return succeeds(this.#rows.peers.find(each => each.peer === peer)?.inbound)
+    const traffic = this.#services.get(nameKey(service))?.traffic
+    if (traffic?.kind === 'mesh-gateway') return succeeds(traffic)
+    const side = sideOf(problem)
+    if (side === 'upstream') return succeeds(traffic?.upstreams.find(each => shown(each) === destination))
+    if (side === 'app') return succeeds(traffic, traffic?.denied)
+    // The quieter callers of a peer share a row without a name.
+    const callers = traffic?.callers?.filter(each => shown(each) === source || (each.service === '' && each.peer === peer)) ?? []
+    return callers.some(each => succeeds(each, each.clientErrors))
+  }
+
+  /** True if nobody is meant to make these calls any more. */
+  isGone(problem: Subject): boolean {
+    const { tables, datacenter } = this.#scene
+    const { service, peer, destination } = problem
+    if (peer !== '' && !tables.peering(peer).value) return true
+    if (service === '') return false
+    if (!this.#services.has(nameKey(service))) return true
+    const side = sideOf(problem)
+    if (side === 'app') return tables.connectInstances(service).value.some(each => isUnusedApp(each, tables))
+    if (side === 'upstream' && !destination.includes('@'))
+      return !destination.includes('/') && peer === '' && tables.connectInstances(destination).value.length === 0
+    if (side === 'upstream') {
+      this.#imports ??= new Set(
+        importRows(tables).flatMap(row => (isShared(row) && row.Consent !== 'refused' ? nameKey(`${row.Service}@${row.Peer}`) : [])),
+      )
+      return !this.#imports.has(nameKey(destination))
+    }
+    if (peer === '') return false
+    this.#shares ??= new Set(
+      shareRows(
+        sharingView({ tables, datacenter, mayRead: () => true }),
+        new VisibleTables(tables, { authorizer: managementAuthorizer, onHidden() {} }),
+      )
+        .filter(({ State, Exported }) => Exported && (State === 'active' || State === 'export-only'))
+        .flatMap(({ Service, Targets = [], Peer }) => [Service, ...Targets].map(each => nameKey(`${each}@${Peer}`))),
+    )
+    return !this.#shares.has(nameKey(`${service}@${peer}`)) && !this.#shares.has(nameKey(`*@${peer}`))
+  }
+
+  /** True if none of the service's proxies is able to report. A problem without a service depends on the mesh gateways. */
+  isUnreported({ service }: Subject): boolean {
+    const isConcerned = ({ traffic }: ServiceRows) =>
+      service === '' ? traffic.kind === 'mesh-gateway' : isSameName(traffic.service, service)
+    const proxies = this.#rows.services.filter(isConcerned).flatMap(each => each.proxies)
+    return proxies.length > 0 && proxies.every(each => each.workers === 0 && (each.state !== 'up' || each.isSilent))
+  }
+
+  #outcomesOf(problem: Subject): CallOutcome[] {
+    const service = nameKey(problem.service)
+    if (!failedCalls.includes(problem.kind)) return []
+    if (!this.#outcomes.has(service)) {
+      const all = this.#services.get(service)?.reports?.flatMap(each => each.outcomes ?? []) ?? []
+      this.#outcomes.set(
+        service,
+        groupBy(all, each => `${each.side} ${each.service && shown(each)}`),
+      )
+    }
+    const side = sideOf(problem)
+    return this.#outcomes.get(service)!.get(`${side} ${side === 'upstream' ? problem.destination : problem.source}`) ?? []
+  }
+}
+
+function succeeds(rates: (Rates & { denied?: number | undefined }) | undefined, denied = rates?.denied ?? 0): boolean {
+  if (!rates) return false
+  return (rates.requests > 0 ? rates.requests - rates.errors : rates.connections - rates.failedConnections) - denied > 0.005
+}
+
+/** Returns a report whose window has only the last failures of the calls that keep failing. */
+function lastFailures(report: TrafficReport): TrafficReport {
+  const failing = report.outcomes?.filter(each => each.failure) ?? []
+  const countsOf = (side: CallOutcome['side']) => failing.flatMap(each => (each.side === side && each.failure!.counts) || [])
+  // An intention that denies the caller by name is meant to.
+  const denied = failing.filter(({ side, failure }) => side === 'caller' && failure!.reason !== 'denied')
+  return {
+    ...report,
+    windowMs: 1000,
+    inbound: countsOf('app')[0] ?? { requests: 0, errors: 0, clientErrors: 0, connections: 0, failedConnections: 0, buckets: [] },
+    upstreams: countsOf('upstream'),
+    deniedCallers: denied.map(({ service, peer, partition, failure }) => ({
+      service,
+      peer,
+      partition,
+      reason: failure!.reason ?? '',
+      count: 1,
+    })),
+  }
+}
+
+/** A denial may be intended, so it is only a warning between calls, and is not kept beyond the time when its state becomes unknown. */
+function aged(problem: Problem, ageMs: number): Problem[] {
+  const [age, isDenial] = [shortTime(ageMs), sideOf(problem) === 'caller']
+  if (ageMs < outcomeLimits.unknownMs) {
+    const advice = `The last call was ${age} ago, and none has succeeded since. ${problem.advice}`
+    return [{ ...problem, advice, ...(isDenial && { severity: 'warning' }) }]
+  }
+  const text = `The state of these calls is unknown, because the last one was ${age} ago: ${problem.text}`
+  return isDenial ? [] : [{ ...problem, severity: 'warning', isUnknown: true, text, advice: `Make a call to find out. ${problem.advice}` }]
+}

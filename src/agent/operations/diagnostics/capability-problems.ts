@@ -1,0 +1,207 @@
+/** Reports settings that some connected proxies cannot apply, because they are Envoys or run an earlier release. */
+import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { mayReadEntry } from '../../../mesh/acl/entry-permissions.ts'
+import { allowedOrigins, registeredUrl } from '../../../mesh/catalog/managed-service.ts'
+import { customLogNote, envoyOverridesNote, hasCustomLog } from '../../../mesh/config/envoy-limits.ts'
+import { limitOfPeer, type Quota } from '../../../mesh/config/quotas.ts'
+import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
+import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
+import { importedHosts } from '../../../mesh/authorization/imports.ts'
+import { limitedBy } from '../../../mesh/authorization/permission.ts'
+import { isHttpLike } from '../../../mesh/config/protocol.ts'
+import { consumersIn } from '../../../mesh/routing/exported.ts'
+import type { NodeService } from '../../../mesh/catalog/service.ts'
+import { proxyKey } from '../../../wire/traffic-report.ts'
+import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
+import { entriesTo } from '../../state/catalog/entries/intention-entries.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
+import { type ServingProxy, forgedPartnerNote } from './forged-partner.ts'
+import type { Found } from './problems.ts'
+import { lacksHostSource, streamCapabilities, type Capabilities, type Capability } from '../../../wire/proxy-capabilities.ts'
+import { problemOf } from './unenforced-problems.ts'
+
+interface Rule {
+  /** Selects the proxies by the capabilities of their streams. */
+  affects: (capabilities: Capabilities) => boolean
+  /** Returns a problem if this proxy needs what it lacks. */
+  find: (proxy: NodeService, tables: Tables, by: Authorizer, serving: ServingProxy) => Found | undefined
+  /** True if one example is reported, instead of one problem for each service. */
+  isOnce?: boolean
+}
+
+const lacks = (name: Capability) => (capabilities: Capabilities) => !capabilities.has(name)
+const runsEnvoy = (capabilities: Capabilities) => capabilities.has('envoy')
+const earlier = ({ service }: NodeService) => `an instance of ${service} or its client agent runs an earlier release`
+const outdated = (where: string, text: string) => problemOf(where, { text, advice: 'upgrade and restart both' })
+const firstHost = (tables: Tables) => importedHosts(tables.configEntries('imported-services').value)[0]
+
+/** A limitation of Envoy is only a warning, because no configured restriction is violated. */
+function envoyLimit(advice: string, textOf: (proxy: NodeService, tables: Tables) => string | false | undefined): Rule {
+  const find: Rule['find'] = (proxy, tables) => {
+    const text = textOf(proxy, tables)
+    return text ? { kind: 'not-enforced', text: `${proxy.service} is an Envoy: ${text}.`, advice } : undefined
+  }
+  return { affects: runsEnvoy, find, isOnce: true }
+}
+
+const rules: Rule[] = [
+  { affects: lacks('quotas'), find: (proxy, tables) => skippedQuota(proxy, tables, false) },
+  { affects: runsEnvoy, find: (proxy, tables) => skippedQuota(proxy, tables, true) },
+  envoyLimit('Use a proxy of isthmus for exported services, or start Envoy with a shorter --drain-time-s.', (proxy, tables) => {
+    const exports = tables.configEntry('exported-services', tables.partitionName).value
+    const isShared = servicesOf(proxy, tables).some(
+      each => isHttpLike(tables.protocol(each).value) && consumersIn(exports, each).length > 0,
+    )
+    return isShared && "after a revocation, a peer's in-flight requests continue until its drain time"
+  }),
+  envoyLimit(
+    'Remove it, and set AccessLogs in proxy-defaults.',
+    ({ proxy }, tables) =>
+      hasCustomLog({ ...tables.configEntry('proxy-defaults', 'global').value?.config, ...proxy.config }) && customLogNote,
+  ),
+  envoyLimit('Use a sidecar of isthmus for apps that call these hosts.', ({ kind }, tables) => {
+    const host = kind === 'connect-proxy' && firstHost(tables)?.host
+    return host && `it serves no DNS, so imported hosts such as ${host} are not enforced, and its app resolves them outside the mesh`
+  }),
+  { affects: lacks('request-normalization'), find: skippedNormalization },
+  { affects: lacks('request-overrides'), find: skippedOverrides },
+  { affects: lacks('app-settings'), find: skippedSourceAddress },
+  { affects: lacks('app-settings'), find: skippedHostHeader },
+  { affects: lacks('imported-hosts'), find: skippedHosts, isOnce: true },
+  { affects: lacksHostSource, find: closedSidecar },
+  { affects: lacks('managed-apps'), find: unservedApp },
+  { affects: capabilities => lacks('partner-header')(capabilities) || runsEnvoy(capabilities), find: forgedPartner },
+]
+
+export function* capabilityProblems({ tables, heard }: TrafficScene, by: Authorizer): Generator<Found> {
+  const streams = streamCapabilities(heard)
+  const proxies = [...tables.services().value.keys()]
+    .flatMap(name => (by.allows('service', 'read', name) ? tables.instances(name).value : []))
+    .flatMap(
+      ({ node, service }) =>
+        streams.get(proxyKey(node.node, service.id))?.map(capabilities => ({ node: node.node, proxy: service, capabilities })) ?? [],
+    )
+  for (const { affects, find, isOnce } of rules) {
+    const reported = new Set<string>()
+    for (const serving of proxies) {
+      const { proxy, capabilities } = serving
+      const found = affects(capabilities) && !reported.has(proxy.service) && find(proxy, tables, by, serving)
+      if (!found) continue
+      yield found
+      if (isOnce) break
+      reported.add(proxy.service)
+    }
+  }
+}
+
+function unservedApp({ service, proxy }: NodeService): Found | undefined {
+  const isGuarded = proxy.upstreams?.some(each => allowedOrigins(each))
+  if (!isGuarded && registeredUrl(proxy)?.scheme !== 'https') return undefined
+  return {
+    kind: 'not-enforced',
+    severity: 'critical',
+    text: `An instance of ${service} is an Envoy or runs an earlier release, so ${isGuarded ? 'foreign web pages can use its ports' : 'it cannot reach its https:// app'}.`,
+    advice: 'Run a current sidecar of isthmus; on a host of "isthmus up", repeat that command.',
+  }
+}
+
+function forgedPartner(proxy: NodeService, tables: Tables, by: Authorizer, serving: ServingProxy): Found | undefined {
+  if (!by.allows('node', 'read', serving.node)) return undefined
+  const exports = tables.configEntry('exported-services', tables.partitionName).value
+  const isShared = (service: string) => namesLeadingTo(tables, service).value.some(name => consumersIn(exports, name).length > 0)
+  const [note] = servicesOf(proxy, tables)
+    .filter(service => isShared(service) && by.allows('service', 'read', service))
+    .flatMap(service => forgedPartnerNote(service, serving, tables) ?? [])
+  return note && { kind: 'not-enforced', ...note }
+}
+
+function skippedNormalization({ service, kind, proxy }: NodeService, tables: Tables): Found | undefined {
+  const hasRequests =
+    kind === 'terminating-gateway' || (kind === 'connect-proxy' && isHttpLike(tables.protocol(proxy.destinationServiceName ?? '').value))
+  if (!hasRequests || !tables.configEntry('mesh', 'mesh').value?.http?.incoming?.requestNormalization) return undefined
+  return outdated('mesh/mesh', `earlier releases ignore RequestNormalization, and an instance of ${service} or its client agent runs one`)
+}
+
+function skippedOverrides(proxy: NodeService, tables: Tables, by: Authorizer, { capabilities }: ServingProxy): Found | undefined {
+  const service = servicesOf(proxy, tables).find(
+    each =>
+      by.allows('intention', 'read', each) &&
+      isHttpLike(tables.protocol(each).value) &&
+      entriesTo(tables, each).value.some(entry => entry.sources.some(source => limitedBy(source.permissions))),
+  )
+  if (service === undefined) return undefined
+  const [cause, advice] = capabilities.has('envoy')
+    ? [envoyOverridesNote, 'If the app obeys such headers, use a proxy of isthmus.']
+    : [`${earlier(proxy)}, which ignores headers that replace them, such as Destination`, 'Upgrade and restart both.']
+  return { kind: 'not-enforced', text: `The intentions of ${service} limit paths or methods, but ${cause}.`, advice }
+}
+
+function sourceAddressIn(tables: Tables, sidecar: NodeService): string | undefined {
+  const defaults = tables.configEntry('service-defaults', sidecar.proxy.destinationServiceName ?? '').value
+  return sidecarSourceAddress(sidecar, defaults?.meta?.[sourceAddressMeta])
+}
+
+function closedSidecar(sidecar: NodeService, tables: Tables): Found | undefined {
+  if (sidecar.proxy.localServiceSocketPath || sourceAddressIn(tables, sidecar) !== hostSource) return undefined
+  return {
+    kind: 'not-enforced',
+    severity: 'critical',
+    text: `An instance of ${sidecar.service} refuses all callers, because it cannot apply the source address "host".`,
+    advice: 'Run a current sidecar of isthmus on Linux, with a current agent, or set the source address 127.0.0.6.',
+  }
+}
+
+function skippedSourceAddress(proxy: NodeService, tables: Tables): Found | undefined {
+  const text = `${earlier(proxy)}, which ignores ${sourceAddressKey}, so the app sees callers as 127.0.0.1`
+  return sourceAddressIn(tables, proxy)?.startsWith('127.') ? outdated(`the registration of ${proxy.service}`, text) : undefined
+}
+
+function skippedHostHeader(proxy: NodeService, tables: Tables, by: Authorizer): Found | undefined {
+  const service = servicesOf(proxy, tables).find(
+    each => hostHeaderOf(tables.configEntry('service-defaults', each).value) && by.allows('service', 'read', each),
+  )
+  if (service === undefined) return undefined
+  return { kind: 'not-enforced', text: `The Host header of ${service} is not set: ${earlier(proxy)}.`, advice: 'Upgrade and restart both.' }
+}
+
+function skippedHosts(proxy: NodeService, tables: Tables, by: Authorizer): Found | undefined {
+  const imported = proxy.kind === 'connect-proxy' && firstHost(tables)
+  if (!imported || !mayReadEntry(by, 'imported-services', imported.peer)) return undefined
+  return outdated(`imported-services/${imported.peer}`, `${earlier(proxy)}, so its app resolves imported hosts outside the mesh`)
+}
+
+function servicesOf({ service, proxy }: NodeService, tables: Tables): string[] {
+  if (proxy.destinationServiceName) return [proxy.destinationServiceName]
+  return tables.configEntry('terminating-gateway', service).value?.services?.map(each => each.name) ?? []
+}
+
+function skippedQuota(proxy: NodeService, tables: Tables, isEnvoy: boolean): Found | undefined {
+  const where = entryWithQuota(proxy, tables, isEnvoy)
+  if (where === undefined) return undefined
+  const text = `${isEnvoy ? `an instance of ${proxy.service} is an Envoy` : earlier(proxy)}, which ignores these limits`
+  return isEnvoy ? problemOf(where, { text, advice: 'replace it with a proxy of isthmus' }) : outdated(where, text)
+}
+
+/** Returns the name of the first config entry with a rate or connection limit that this proxy cannot enforce. */
+function entryWithQuota(instance: NodeService, tables: Tables, isEnvoy: boolean): string | undefined {
+  const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
+  if (instance.kind === 'mesh-gateway')
+    return peerLimits?.some(each => each.maxConnections || each.bytesPerSecond) ? 'mesh/mesh' : undefined
+  const config = { ...tables.configEntry('proxy-defaults', 'global').value?.config, ...instance.proxy.config }
+  for (const service of servicesOf(instance, tables)) {
+    const hasRequests = isEnvoy && isHttpLike(tables.protocol(service).value)
+    // Envoy's rate limits for callers, peers and routes are in the route table, which a custom public listener does not use.
+    const hasRates = hasRequests && !config['envoy_public_listener_json']
+    const isSkipped = (quota: Quota | undefined) => quota?.maxConcurrentRequests || (quota?.requestsPerSecond && !hasRates)
+    const limited = entriesTo(tables, service).value.find(entry =>
+      entry.sources.some(each => each.action !== 'deny' && isSkipped(each.limits)),
+    )
+    if (limited) return `service-intentions/${limited.name}`
+    const peers = consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service)
+    if (peers.some(peer => isSkipped(limitOfPeer(peerLimits, peer)))) return 'mesh/mesh'
+    const { routes, requestsPerSecond } = tables.configEntry('service-defaults', service).value?.rateLimits?.instanceLevel ?? {}
+    if ((routes?.length && !hasRates) || (requestsPerSecond && !hasRequests)) return `service-defaults/${service}`
+  }
+  return undefined
+}

@@ -1,0 +1,138 @@
+/** Applies all rules to the facts of one moment, as far as one reader may see them. */
+import { compareText } from '../../../lib/collections/order.ts'
+import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
+import type { ServiceName, WhyReport } from '../../../mesh/explain/why-report.ts'
+import { defaultPartition } from '../../../mesh/names/partition-name.ts'
+import type { PeeringHealth } from '../../../mesh/peering/peering-health.ts'
+import { type PeerClock, type Peering, hasEnded } from '../../../mesh/peering/peering.ts'
+import type { Problem, ServiceTraffic } from '../../../mesh/records/traffic-summary.ts'
+import type { AppliedEntry } from '../../../mesh/records/applied-files.ts'
+import type { NamesFault } from '../../../wire/host-names.ts'
+import type { ProxyStream } from '../../../wire/server-link.ts'
+import type { BackupStatus } from '../../state/backup/backup-status.ts'
+import type { CaCondition } from '../../identity/ca/condition.ts'
+import type { OpenRestriction } from '../../state/catalog/open-restrictions.ts'
+import { exportsSidecars } from '../../mesh/traffic/registered-proxies.ts'
+import { type TrafficRows, type TrafficScene, trafficRows } from '../../mesh/traffic/traffic-rows.ts'
+import { backupProblems, missingBackup } from './backup-problems.ts'
+import { caProblems, sharedAnchorProblems } from './ca-problems.ts'
+import { CallEvidence } from './call-evidence.ts'
+import { capabilityProblems } from './capability-problems.ts'
+import { dialsOurGateway, withoutConsequences } from './causes.ts'
+import { type EarlyTokens, clockProblems, earlyTokenProblems, peerClockProblems } from './clock-problems.ts'
+import { dormantProblems } from './dormant-entries.ts'
+import { fileProblems } from './file-problems.ts'
+import { guestProblems } from './guest-problems.ts'
+import { downImports, importProblems } from './import-problems.ts'
+import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
+import { limitProblems } from './limit-problems.ts'
+import { memberProblems } from './member-problems.ts'
+import { namesProblem } from './names-problems.ts'
+import { hookProblems } from './notified-problems.ts'
+import { orphanedAccess } from './orphaned-access.ts'
+import { unknownPeers } from './unknown-peers.ts'
+import { peerProblems } from './peer-problems.ts'
+import { type Found, type ClusterFacts, inOrder, problemsOf } from './problems.ts'
+import { runtimeProblems } from './runtime-problems.ts'
+import { type ServerFacts, replacedProblem, serverProblems, serverProblemsForTeams } from './server-problems.ts'
+import { shareProblems } from './share-problems.ts'
+import { takeoverProblems } from './takeover-problems.ts'
+import { openRestrictionProblems, unenforcedProblems } from './unenforced-problems.ts'
+
+export interface Facts {
+  scene: TrafficScene
+  servers: ServerFacts
+  left: LeftNode[]
+  peerClocks: PeerClock[]
+  peerHealth: ReadonlyMap<string, PeeringHealth>
+  backup: BackupStatus | undefined
+  ca: CaCondition
+  namesServer: (name: string) => boolean
+  ofPlatform: Found[]
+  earlyTokens: EarlyTokens
+  appliedFiles: AppliedEntry[]
+  openRestrictions: OpenRestriction[]
+  brokenNames: readonly { node: string; faults: NamesFault[] }[]
+  /** True if a running server has a webhook. */
+  hasPoster: boolean
+  /** True if `isthmus up` runs this server, whose operator gets advice in the terms of that command. */
+  isUp: boolean
+  /** True if the data is lost when the server stops. */
+  isTemporary: boolean
+  /** The streams of the proxies that apply shares across routes. */
+  streams: readonly ProxyStream[]
+  explain: (source: ServiceName, service: string) => WhyReport
+}
+
+/** `problems` is the live list of `top`. `causes` is the list of `status`, `check`, the UI and the alerts. `all` has both. */
+export type View = TrafficRows & { problems: Problem[]; causes: () => Problem[]; all: () => Problem[]; evidence: CallEvidence }
+
+export function viewOf(facts: Facts, by: Authorizer): View {
+  const { scene, servers, left, peerClocks, backup, ca, namesServer, ofPlatform } = facts
+  const seesPartners = by.allows('mesh', 'read') && by.allows('peering', 'read')
+  const rows = trafficRows(scene, by)
+  const ofServers = scene.tables.partitionName === defaultPartition ? serverProblems(servers, by) : serverProblemsForTeams(servers)
+  const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
+  const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
+  const evidence = new CallEvidence(rows, scene)
+  const problems = problemsOf(rows, clusterFacts(facts, by), [
+    ...peerProblems(rows.peers, facts),
+    ...(seesPartners ? downImports(scene, by) : []),
+    ...ofServers,
+    ...(scene.heard.some(each => each.isReplaced) ? [replacedProblem] : []),
+    ...clockProblems(scene, by),
+    ...peerClockProblems(peerClocks, by),
+    ...dormantProblems(scene.tables, by),
+    ...memberProblems(scene.tables, by),
+    ...ofBackups,
+    ...runtimeProblems(rows, scene, by),
+    ...limitProblems(rows, scene, by),
+    ...orphanedAccess(scene.tables, by),
+    ...unknownPeers(scene.tables, by),
+    ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
+    ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
+    ...guestProblems(scene, by, namesServer),
+    ...leftSidecarProblems(left, by),
+    ...capabilityProblems(scene, by),
+    ...unenforcedProblems(scene.tables, by),
+    ...openRestrictionProblems(facts.openRestrictions, scene.tables, by),
+    ...ofPlatform.filter(({ service }) =>
+      service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
+    ),
+  ]).filter(each => !evidence.isRecovered(each))
+  const troubled = new Set(problems.map(({ service }) => service))
+  rows.services.sort(
+    ({ traffic: a }, { traffic: b }) =>
+      Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
+  )
+  const standing = () => [
+    ...evidence.lasting(problems, by),
+    ...(seesPartners
+      ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles, scene, by)]
+      : []),
+    ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
+    ...(isOperator ? [...missingBackup(facts), ...hookProblems(scene, facts.hasPoster)] : []),
+    ...earlyTokenProblems(facts.earlyTokens, by),
+    ...facts.brokenNames.flatMap(({ node, faults }) =>
+      seesPartners && by.allows('node', 'read', node) ? faults.map(each => namesProblem(node, each)) : [],
+    ),
+  ]
+  let [found, causes]: (Problem[] | undefined)[] = []
+  const all = () => (found ??= inOrder([...problems, ...standing()]))
+  return { ...rows, problems, all, evidence, causes: () => (causes ??= withoutConsequences(all(), scene)) }
+}
+
+function loadOf({ requests, connections, upstreams }: ServiceTraffic): number {
+  return upstreams.reduce((sum, each) => sum + (each.requests || each.connections), requests || connections)
+}
+
+function clusterFacts({ scene: { tables, peerings }, isUp }: Facts, by: Authorizer): ClusterFacts {
+  const needsGateway = (each: Peering) =>
+    exportsSidecars(each, tables) || (!each.isGuest && !hasEnded(each) && (each.ways !== undefined || dialsOurGateway(each, tables)))
+  return {
+    lacksGateway: by.allows('peering', 'read') && tables.gateways().value.length === 0 && (isUp || peerings.some(needsGateway)),
+    isUp,
+    isNodeOfUp: node => isHostOfUp(tables.node(node).value?.meta),
+  }
+}

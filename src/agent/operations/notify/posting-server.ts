@@ -1,0 +1,11 @@
+/** Chooses the one server that calls each webhook. Only the servers that have its URL can, and the leader may not be among them. */
+import type { Hook } from '../../../wire/notified-problems.ts'
+import type { Servers } from '../../nodes/servers/servers.ts'
+
+export function isResponsibleFor(hook: Hook, servers: Pick<Servers, 'own' | 'leader' | 'list'>): boolean {
+  const { own, leader } = servers
+  // A leader of an earlier release does not list its hooks, and cannot be asked for the problems.
+  if (leader && leader.hooks === undefined) return false
+  const able = servers.list().value.filter(each => each.hooks?.includes(hook))
+  return (able.find(each => each.id === leader?.id) ?? able[0])?.id === own.id
+}

@@ -1,0 +1,389 @@
+/**
+ * Saves and restores everything in the store. If an archive has the secrets, the restored cluster has the identity of the saved one. Local
+ * services are saved, too; on a restore the agent decides which of them to adopt.
+ *
+ * A restore takes many transactions. A marker record exists from before the first until after the last, and the archive stays on disk
+ * meanwhile, so that the next start can complete the restore after a crash.
+ */
+import { createHash, type Hash } from 'node:crypto'
+import type { Readable } from 'node:stream'
+import { type AdviceText, plainText } from '../../../lib/text/advice.ts'
+import { messageOf, MeshError } from '../../../lib/errors.ts'
+import type { Clock } from '../../../lib/clock.ts'
+import type { Logger } from '../../../lib/log.ts'
+import { filterInSlices, forEachInSlices, mapInSlices } from '../../../lib/time/slices.ts'
+import { inTime } from '../../../lib/time/abort.ts'
+import { keyInPartition } from '../store/partition-store.ts'
+import { batches } from '../store/batches.ts'
+import { addToKeyFile, parseKeys } from '../store/cluster-key.ts'
+import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from '../store/migration.ts'
+import type { SealedStore } from '../store/sealed-store.ts'
+import type { Entry, Op, WatchHandler } from '../store/store.ts'
+import { pack, unpack } from './archive.ts'
+import { readBackupStatus, type BackupStatus } from './backup-status.ts'
+import { continueIndexes, isOfEveryServer, savedIndex } from './continued-indexes.ts'
+import { generationIn, nextGeneration } from '../catalog/generation.ts'
+import { keys } from '../catalog/keys.ts'
+import { migrations } from '../catalog/open-store.ts'
+import { PendingRestore } from './pending-restore.ts'
+import { type History, restoredHistory } from '../../../mesh/records/history.ts'
+import { parseRecord } from '../store/large-records.ts'
+import { isCa, isHistory, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
+import { addAddressGaps } from './address-gap.ts'
+import { restoredApp } from './restored-apps.ts'
+import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
+import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
+import { Tables } from '../catalog/tables/tables.ts'
+
+export interface BackupOptions {
+  store: SealedStore
+  tables: Tables
+  clock: Clock
+  logger: Logger
+  node: { id: string; address: string }
+  /** Limits the unpacked size of an archive, in bytes. */
+  maxUnpackedBytes: number
+  /**
+   * Validates the archive's `local/` records, which are the saved agent's own services and checks, before anything is changed. The returned
+   * function is called after the restore, to update everything in memory that depends on the store.
+   */
+  prepareRestore: (local: readonly Saved[]) => () => Promise<void>
+  /** The data migrations. Default: the migrations of this build. */
+  migrations?: readonly Migration[] | undefined
+  /** Called after a rotation of the cluster key, to reseal the files beside the store. */
+  onNewKey: () => void
+}
+
+/** The credentials of a restore's caller. */
+export interface RestoreAccess {
+  /** Proof that the caller has the cluster key: `Seal.prove` over the SHA-256 digest of the archive. Empty for none. */
+  keyProof: string
+  /** True if the caller has a management token. */
+  isManagement: boolean
+}
+
+const noAccess: RestoreAccess = { keyProof: '', isManagement: false }
+
+/**
+ * The form of the secrets in a backup. `opened`: decrypted. `sealed`: encrypted, at the caller's request. `withheld`: encrypted because the
+ * caller may not read them, which makes the backup partial.
+ */
+export type SavedSecrets = 'opened' | 'sealed' | 'withheld'
+
+/** Timeout for recording a backup's status, so that a backup also works while the store accepts no writes. */
+const statusWriteMs = 1000
+
+/**
+ * With several servers, an interrupted restore is completed only within this time. The others accept writes meanwhile, which a late
+ * completion would undo.
+ */
+const completeWithinMs = 600_000
+
+const isLocal = (key: string) => key.startsWith('local/')
+
+export class Backup {
+  /** Set by daily-backups.ts. */
+  scheduleFailure: string | undefined
+  readonly #options: BackupOptions
+  readonly #migrations: readonly Migration[]
+  readonly #pending: PendingRestore
+  #restoring = false
+  #isClosed = false
+
+  constructor(options: BackupOptions) {
+    this.#options = options
+    this.#pending = new PendingRestore(options.store)
+    this.#migrations = options.migrations ?? migrations
+  }
+
+  /** The file and the id of the cluster key. */
+  get key(): { file: string; id: string } {
+    const { keyFile, seal } = this.#options.store
+    return { file: keyFile, id: seal.keyId }
+  }
+
+  /** Adopts a new cluster key from its file. Returns the number of records that were resealed with it. */
+  async sealAgain(): Promise<number> {
+    const { store, tables, logger } = this.#options
+    const records = await store.sealAgain()
+    await tables.reached(store.revision)
+    this.#options.onNewKey()
+    if (records > 0)
+      logger.info(
+        { keyId: store.seal.keyId, records },
+        'the cluster key was replaced; the secrets in the store are sealed with the new one',
+      )
+    return records
+  }
+
+  async status(): Promise<BackupStatus> {
+    const { scheduleFailure } = this
+    return { ...(await readBackupStatus(this.#options.store)), ...(scheduleFailure && { scheduleFailure }) }
+  }
+
+  /** An archive of the store as of one revision, and that revision. */
+  async save(secrets: SavedSecrets = 'sealed'): Promise<{ archive: Readable; revision: number }> {
+    const { store, clock, logger, node } = this.#options
+    await inTime(clock, statusWriteMs, this.#recordBackup(secrets === 'withheld'), () => new Error('timed out')).catch((error: unknown) =>
+      logger.warn({ error: messageOf(error) }, 'cannot record whether this backup is complete'),
+    )
+    const { entries, revision } = await (secrets === 'opened' ? store : store.engine).list('')
+    const all = await filterInSlices(entries, ({ key }) => !isOfEveryServer(key))
+    if (secrets !== 'opened') all.push(sealedMark)
+    const stateBytes = await stateLength(all)
+    const meta = {
+      // Consul would read a version 1 state as its own and panic, also at every later start. It refuses version 2 and keeps running.
+      Version: 2,
+      ID: `2-${revision}-${clock.nowMs()}`,
+      Index: revision,
+      Term: 2,
+      Peers: null,
+      Configuration: { Servers: [{ Suffrage: 0, ID: node.id, Address: node.address }] },
+      ConfigurationIndex: 1,
+      Size: stateBytes,
+      DataFormat: latestFormat(this.#migrations),
+    }
+    const contents = { meta: Buffer.from(JSON.stringify(meta)), state: stateOf(all), stateBytes }
+    return { archive: pack(contents, clock.nowMs()), revision }
+  }
+
+  async #recordBackup(isPartial: boolean): Promise<void> {
+    if (isPartial && !(await this.status()).isBackupPartial)
+      this.#options.logger.warn('a backup without a management token has sealed secrets; keep a copy of the cluster key')
+    await this.#write([
+      statusOp(keys.partialBackup(), isPartial && {}),
+      statusOp(keys.latestBackup(), { atMs: this.#options.clock.nowMs() }),
+    ])
+  }
+
+  /**
+   * Replaces the store's contents by those of an archive, as far as the caller is authorized. Nothing is changed until the whole archive is
+   * read and validated. Returns notes on what was not restored, and what to do about it.
+   */
+  restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, { keyProof, isManagement }: RestoreAccess = noAccess): Promise<AdviceText[]> {
+    return this.#restore(archive, digest => this.#options.store.seal.isProof(keyProof, digest), isManagement)
+  }
+
+  /**
+   * Completes a restore that a crash of this server interrupted; call it at startup. If the restore cannot be completed, the server starts
+   * anyway, because the operator may repeat the restore through its API, or the restore may be running at another server.
+   */
+  async completeRestore({ isAlone }: { isAlone: boolean }): Promise<void> {
+    const { clock, logger } = this.#options
+    const { unfinishedRestore } = await this.status()
+    const started = unfinishedRestore && new Date(unfinishedRestore.startedMs).toISOString()
+    try {
+      const pending = unfinishedRestore && this.#pending.load()
+      if (pending && pending.request.startedMs === unfinishedRestore.startedMs) {
+        const { startedMs, hasKey, isManagement } = pending.request
+        if (isAlone || Math.abs(clock.nowMs() - startedMs) < completeWithinMs) {
+          await this.#restore(pending.archive, () => hasKey, isManagement, startedMs)
+          return logger.warn({ started }, 'completed the restore of a backup that a crash had interrupted')
+        }
+      }
+    } catch (error) {
+      logger.error({ error: messageOf(error) }, 'cannot complete the interrupted restore of a backup')
+    }
+    this.#dropPending()
+    if (!unfinishedRestore) return
+    logger.error(
+      { started },
+      'a restore of a backup has not finished, so intentions, tokens and other data may be partly those of the backup and partly the former ones; unless it is still running, repeat it with the same archive: isthmus snapshot restore FILE',
+    )
+  }
+
+  /** Marks the shutdown, so that a restore that fails because of it keeps its archive, and is completed at the next start. */
+  close(): void {
+    this.#isClosed = true
+  }
+
+  #dropPending(): void {
+    try {
+      this.#pending.remove()
+    } catch (error) {
+      this.#options.logger.warn({ error: messageOf(error) }, 'cannot delete the archive of the last restore')
+    }
+  }
+
+  /** `resumedMs` is set when this completes an interrupted restore, and is the time at which that restore started. */
+  async #restore(
+    archive: AsyncIterable<Buffer> | Iterable<Buffer>,
+    provesKey: (digest: Buffer) => boolean,
+    isManagement: boolean,
+    resumedMs?: number,
+  ): Promise<AdviceText[]> {
+    if (this.#restoring) throw new MeshError('conflict', 'a restore is in progress; wait for it to finish')
+    this.#restoring = true
+    try {
+      const { store, clock, logger, maxUnpackedBytes } = this.#options
+      const state = new StateReader()
+      const digest = createHash('sha256')
+      const chunks: Buffer[] = []
+      const meta = await unpack(digested(archive, digest, chunks), chunk => state.push(chunk), maxUnpackedBytes)
+      store.readKeysAgain()
+      const hasKey = provesKey(digest.digest())
+      const { saved, closed, strippedBy } = await openState(await this.#inPresentFormat(state.end(), meta), store.seal, store.secretsOf)
+      await tryOut(saved)
+      const finish = this.#options.prepareRestore(await filterInSlices(saved, ({ key }) => isLocal(key)))
+      const backupIndex = savedIndex(meta)
+      const startedMs = resumedMs ?? clock.nowMs()
+      if (resumedMs === undefined) {
+        await this.#pending
+          .save({ startedMs, hasKey, isManagement }, chunks.splice(0))
+          .catch((error: unknown) =>
+            logger.warn({ error: messageOf(error) }, 'cannot store the archive of this restore; repeat the restore if the server crashes'),
+          )
+      }
+      // Skip past the backup's index, so that the audit record of the restore follows those of the archive.
+      await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex })], after: backupIndex })
+      await continueIndexes(this.#options, meta)
+      if (hasKey) this.#addKeys(meta)
+      const { notes, missing } = await this.#replace(saved, closed, hasKey || isManagement)
+      if (strippedBy.size > 0) {
+        missing.push('the secrets of checks, queries, auth methods or inline certificates')
+        notes.push(
+          `Secrets of checks, queries, auth methods or inline certificates were not restored: import the cluster key ${[...strippedBy].join(', ')} and repeat the restore.`,
+        )
+      }
+      await finish()
+      await this.#write([
+        statusOp(keys.restore(), false),
+        statusOp(keys.partialRestore(), missing.length > 0 && { atMs: clock.nowMs(), missing }),
+      ])
+      // Also log the notes, because not every client shows the response.
+      for (const note of notes) logger.warn(plainText(note))
+      return notes
+    } finally {
+      // Drop the archive after a failure, too: the server goes on to accept other writes, which a completion at its next start would undo.
+      if (!this.#isClosed) this.#dropPending()
+      this.#restoring = false
+    }
+  }
+
+  #inPresentFormat(saved: readonly Saved[], meta: Buffer): Promise<Saved[]> {
+    const { DataFormat: format = firstFormat } = JSON.parse(meta.toString()) as { DataFormat?: number }
+    const latest = latestFormat(this.#migrations)
+    if (!(format <= latest)) {
+      throw refuseState(
+        `its data have format ${format}, and this isthmus reads formats up to ${latest}; install the version that saved it, or a newer one`,
+      )
+    }
+    const steps = stepsFrom(format, this.#migrations)
+    return mapInSlices(saved, each => {
+      const next = migrated(each, steps)
+      return next === each ? each : next && { key: next.key, value: Buffer.from(next.value) }
+    })
+  }
+
+  /** Adds the archive's cluster key to the key file, so that later archives of the same cluster can be decrypted, too. */
+  #addKeys(meta: Buffer): void {
+    const { store } = this.#options
+    const text = clusterKeyIn(meta)
+    if (text === undefined) return
+    addToKeyFile(store.keyFile, parseKeys(text, 'the key in the archive'))
+    store.readKeysAgain()
+  }
+
+  async #replace(saved: readonly Saved[], closed: ReadonlyMap<string, string>, isTrusted: boolean): Promise<RestorePlan> {
+    const { store, clock, logger } = this.#options
+    const { entries } = await store.list('')
+    const present = new Map<string, Entry>()
+    await forEachInSlices(entries, entry => present.set(entry.key, entry))
+    const plan = await planRestore({ saved, closed, present, isTrusted, keyFile: store.keyFile })
+    const { replaces, takes, isTakeover } = plan
+    const wanted = new Map<string, Buffer>()
+    await forEachInSlices(saved, ({ key, value }) => replaces(key) && takes(key) && wanted.set(key, value))
+    if (isTakeover) addAddressGaps(wanted)
+    const inArchive = new Map<string, Saved>()
+    await forEachInSlices(saved, record => inArchive.set(record.key, record))
+    await forEachInSlices(entries, ({ key, value }) => {
+      if (!isHistory(key) || replaces(key)) return
+      const ofBackup = inArchive.get(key)
+      const merged = restoredHistory(parseRecord(value) as History, ofBackup && (parseRecord(ofBackup.value) as History))
+      wanted.set(key, Buffer.from(JSON.stringify(merged)))
+    })
+    const ofApps = new Map<string, Op[]>()
+    for (const { records, together, note } of await mapInSlices(entries, ({ key }) => restoredApp(key, present, inArchive))) {
+      for (const [key, value] of records) wanted.set(key, value)
+      // The instances of one app share their config entries, and so their transaction.
+      const ops = together.map(key => ofApps.get(key)).find(Boolean) ?? []
+      for (const key of together) ofApps.set(key, ops)
+      if (note) plan.notes.push(note)
+    }
+    const [ofCa, ofPartitions, ofMode, others]: [Op[], Op[], Op[], Op[]] = [[], [], [], []]
+    const opsFor = (key: string) =>
+      isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : (ofApps.get(key) ?? others)
+    await forEachInSlices(entries, ({ key }) => {
+      if (!wanted.has(key) && replaces(key)) opsFor(key).push({ op: 'delete', key })
+    })
+    await forEachInSlices(wanted, ([key, value]) => {
+      if (!value.equals(present.get(key)?.value ?? Buffer.alloc(0)))
+        opsFor(key).push({ op: 'put', key, value: withoutImportDigest(key, value) })
+    })
+    const former = [saved.find(({ key }) => key === keys.generation()), present.get(keys.generation())].map(generationIn)
+    const generation = Buffer.from(String(nextGeneration(former, clock.nowMs())))
+    const takeover: Op[] = isTakeover ? [{ op: 'put', key: keys.generation(), value: generation }] : []
+    // Write all records of the CA in one transaction, together with the new generation, which tells client agents that this server has
+    // taken over.
+    await this.#write([...takeover, ...ofCa])
+    for (const ops of new Set(ofApps.values())) await this.#write(ops)
+    await this.#write(others)
+    // Write the partition records after their contents, so that a partition appears only when complete, and disappears only when empty.
+    await this.#write(ofPartitions)
+    // Write the ACL mode last: once it applies, only the tokens of the archive can repeat an interrupted restore.
+    await this.#write(ofMode)
+    if (isTakeover) logger.warn('this server has taken over the cluster of the backup; stop the former server if it still runs')
+    return plan
+  }
+
+  async #write(ops: readonly Op[]): Promise<void> {
+    const { store, tables } = this.#options
+    for (const batch of batches(ops)) {
+      const { revision } = await store.txn({ ops: batch, isRestore: true })
+      await tables.reached(revision)
+    }
+  }
+}
+
+function statusOp(key: string, status: object | false): Op {
+  return status ? { op: 'put', key, value: Buffer.from(JSON.stringify(status)) } : { op: 'delete', key }
+}
+
+/**
+ * A peer may update an imported instance during the restore, which would then pair it with the backup's digest, and it would never be
+ * corrected. Without a digest, the service is written anew when the peer next sends it.
+ */
+function withoutImportDigest(key: string, value: Buffer): Buffer {
+  if (!keyInPartition(key).startsWith('imported/')) return value
+  return Buffer.from(JSON.stringify({ ...(JSON.parse(value.toString()) as object), digest: '' }))
+}
+
+async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, digest: Hash, kept: Buffer[]): AsyncGenerator<Buffer> {
+  for await (const chunk of archive) {
+    digest.update(chunk)
+    kept.push(chunk)
+    yield chunk
+  }
+}
+
+/** Validates the entries by loading them into temporary tables. An unreadable entry would break the real tables now and at every start. */
+async function tryOut(saved: readonly Saved[]): Promise<void> {
+  let handler: WatchHandler
+  const tables = await Tables.open({
+    revision: 1,
+    list: () => Promise.resolve({ entries: [], revision: 1 }),
+    watch(_prefix, _after, given) {
+      handler = given
+      return { close() {} }
+    },
+  })
+  try {
+    await forEachInSlices(saved, ({ key, value }) =>
+      handler.onBatch({ revision: 2, events: [{ key, value, createRevision: 2, modRevision: 2 }] }),
+    )
+  } catch (error) {
+    throw refuseState(`an entry of state.bin is malformed: ${messageOf(error)}`)
+  } finally {
+    tables.close()
+  }
+}

@@ -1,0 +1,221 @@
+/**
+ * Compiles discovery chains from the config entries in the in-memory tables, and returns the topics (change notifications) that each chain
+ * depends on. Also checks whether all affected chains stay valid when an entry is written or deleted.
+ */
+import { MeshError } from '../../../../lib/errors.ts'
+import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
+import { NameIndex } from '../../../../mesh/names/name-index.ts'
+import {
+  compileChain,
+  type ChainEntries,
+  type ChainRequest,
+  type CompiledChain,
+} from '../../../../mesh/routing/discovery-chain-compiler.ts'
+import { type ChainTarget, type DiscoveryChain, targetId } from '../../../../mesh/routing/discovery-chain.ts'
+import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
+import { readTogether } from '../tables/read-set.ts'
+import type { Tables } from '../tables/tables.ts'
+import type { Reading } from '../tables/topics.ts'
+import { isOwnTarget } from '../../../../mesh/routing/exported.ts'
+import { asWritten, groupsNamedBy } from '../../../../mesh/sharing/group-expansion.ts'
+
+export type ChainTables = Pick<Tables, 'configEntry' | 'defaultGroup' | 'indexOf' | 'partitionName' | 'peering'>
+type ListTables = Pick<Tables, 'configEntries'>
+
+/** An entry as it would be after the write; `entry` is undefined for a deletion. */
+interface Change {
+  kind: ConfigEntryKind
+  name: string
+  entry: ConfigEntry | undefined
+}
+
+/** Reads entries from the tables and records which ones were read. */
+class TableEntries implements ChainEntries {
+  readonly topics = new Set<string>()
+  index = 1
+  readonly partition: string
+  readonly #tables: ChainTables
+  readonly #changes: readonly Change[]
+
+  constructor(tables: ChainTables, changes: readonly Change[] = []) {
+    this.#tables = tables
+    this.#changes = changes
+    this.partition = tables.partitionName
+  }
+
+  router = (service: string) => this.#get('service-router', service)
+  splitter = (service: string) => this.#get('service-splitter', service)
+  resolver = (service: string) => this.#get('service-resolver', service)
+  serviceDefaults = (service: string) => this.#get('service-defaults', service)
+  proxyDefaults = () => this.#get('proxy-defaults', 'global')
+  samenessGroup = (name: string) => this.#get('sameness-group', name)
+  defaultGroup = () => this.#read(this.#tables.defaultGroup())
+  regionOfPeer = (peer: string) => this.#read(this.#tables.peering(peer))?.remote.locality?.region
+
+  #get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
+    const change = this.#changes.find(each => each.kind === kind && isSameName(each.name, name))
+    return change ? (change.entry as EntryOf<K> | undefined) : this.#read(this.#tables.configEntry(kind, name))
+  }
+
+  #read<T>({ value, index, topics }: Reading<T>): T {
+    this.index = Math.max(this.index, index)
+    for (const topic of topics) this.topics.add(topic)
+    return value
+  }
+}
+
+/** Maximum number of cached chains for one set of tables. The cache is cleared when it is full. */
+const maxRemembered = 4096
+const remembered = new WeakMap<ChainTables, Map<string, Reading<CompiledChain>>>()
+
+/** Returns the compiled chain. It is cached until one of its config entries changes, so a change of health does not recompile it. */
+export function readChain(tables: ChainTables, request: ChainRequest): Reading<CompiledChain> {
+  let known = remembered.get(tables)
+  if (known === undefined || known.size >= maxRemembered) remembered.set(tables, (known = new Map()))
+  const key = JSON.stringify(request)
+  const before = known.get(key)
+  if (before !== undefined && tables.indexOf(before.topics) === before.index) return before
+  const reading = readChainOnce(tables, request)
+  known.set(key, reading)
+  return reading
+}
+
+/** Compiles a chain without caching it. Use it for requests with arbitrary parameters, which would displace the cached chains. */
+export function readChainOnce(tables: ChainTables, request: ChainRequest): Reading<CompiledChain> {
+  const entries = new TableEntries(tables)
+  const value = compileChain(request, entries)
+  return { value, index: entries.index, topics: [...entries.topics] }
+}
+
+/** Describes a caller on this node, for showing a chain to an operator. */
+export function callerOn(node: string, tables: Pick<Tables, 'node'>): ChainRequest['localCaller'] {
+  return { region: tables.node(node).value?.locality?.region }
+}
+
+/** Compiles the chain as it would be after the change. */
+export function compileWithChange(tables: ChainTables, request: ChainRequest, change: Change): CompiledChain {
+  return compileChain(request, new TableEntries(tables, [change]))
+}
+
+/** True if local calls to the service fail over, by its resolver or by the default sameness group. */
+export function failsOver(tables: Pick<Tables, 'configEntry' | 'defaultGroup'>, service: string): Reading<boolean> {
+  return readTogether(reads => {
+    const resolver = reads.read(tables.configEntry('service-resolver', service))
+    if (resolver === undefined) return reads.read(tables.defaultGroup()) !== undefined
+    return Object.keys(resolver.failover ?? {}).length > 0 || Boolean(resolver.redirect?.samenessGroup)
+  })
+}
+
+/** Names that have a router, a splitter or a resolver, sorted. */
+export function chainNames(tables: ListTables): Reading<string[]> {
+  const readings = chainKinds.map(kind => tables.configEntries(kind))
+  const names = new Set(readings.flatMap(({ value }) => value.map(({ name }) => name)))
+  const index = Math.max(...readings.map(reading => reading.index))
+  return { value: [...names].sort(), index, topics: readings.flatMap(({ topics }) => topics) }
+}
+
+/**
+ * Returns the target to which a mesh gateway forwards a peer's connections without reading their requests. Only a chain that starts with a
+ * resolver has one. The resolver's failover is ignored, and connections are never forwarded to another peer, partition or datacenter.
+ */
+export function passedThrough(chain: DiscoveryChain): ChainTarget | undefined {
+  const target = chain.targets[chain.nodes[chain.startNode]?.resolver?.target ?? '']
+  return target && isOwnTarget(target, chain) ? target : undefined
+}
+
+/** Kinds of entries that chains are compiled from. */
+const chainKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
+const graphKinds: ReadonlySet<string> = new Set([
+  ...chainKinds,
+  'service-defaults',
+  'proxy-defaults',
+  'exported-services',
+  'sameness-group',
+])
+
+/** True if an entry of this kind makes its name callable like a service. */
+export function beginsChain(kind: ConfigEntryKind): boolean {
+  return (chainKinds as readonly string[]).includes(kind)
+}
+
+export function concernsChains(kind: ConfigEntryKind): boolean {
+  return graphKinds.has(kind)
+}
+
+/** Throws unless all affected chains stay valid. `together` lists the changes that are written in the same transaction. */
+export function demandValidChains(tables: Tables, datacenter: string, change: Change, together: readonly Change[] = []): void {
+  const exported = exportedNames(tables, change)
+  const entries = new TableEntries(tables, [change, ...together])
+  for (const service of concerned(tables, change, exported)) {
+    const compiled = compileChain({ service, datacenter, trustDomain: '' }, entries)
+    if (!compiled.ok) throw new MeshError('invalid', compiled.problem, { reason: compiled.reason })
+    const crossing = exported.has(nameKey(service)) ? crossingOf(compiled.chain) : undefined
+    if (crossing !== undefined)
+      throw new MeshError('invalid', `peer exported service ${JSON.stringify(service)} contains cross-${crossing}`)
+  }
+}
+
+/** Names that are exported to a peer or to a sameness group, which may gain one, in lower case. */
+function exportedNames(tables: Tables, change: Change): Set<string> {
+  const entry =
+    change.kind === 'exported-services' ? change.entry : asWritten(tables.configEntry('exported-services', tables.partitionName).value)
+  if (entry?.kind !== 'exported-services') return new Set()
+  const toPeers = entry.services.filter(({ consumers }) => consumers.some(({ peer, samenessGroup }) => peer || samenessGroup))
+  return new Set(toPeers.map(({ name }) => nameKey(name)))
+}
+
+/** Returns the names of the services whose chains the change may affect. */
+function concerned(tables: Tables, { kind, name }: Change, exported: ReadonlySet<string>): Iterable<string> {
+  if (kind === 'exported-services') return exported
+  if (kind === 'sameness-group') {
+    const resolvers = tables.configEntries('service-resolver').value.filter(each => groupsNamedBy(each).includes(nameKey(name)))
+    return new Set(resolvers.flatMap(each => namesLeadingTo(tables, each.name).value))
+  }
+  if (kind === 'proxy-defaults') return new Set(chainKinds.flatMap(each => tables.configEntries(each).value.map(entry => entry.name)))
+  return namesLeadingTo(tables, name).value
+}
+
+const byReference = new NameIndex(namesIn)
+
+/** Returns the service and the names whose entries refer to it, directly or indirectly. No other chain can contain the service. */
+export function namesLeadingTo(tables: ListTables, service: string): Reading<string[]> {
+  return readTogether(reads => {
+    const lists = chainKinds.map(kind => reads.read(tables.configEntries(kind)))
+    const found = new Map([[nameKey(service), service]])
+    // The loop also visits the names that it adds.
+    for (const to of found.keys()) {
+      for (const { name } of lists.flatMap(list => byReference.find(list, to))) found.set(nameKey(name), name)
+    }
+    return [...found.values()]
+  })
+}
+
+function namesIn(entry: EntryOf<(typeof chainKinds)[number]>): string[] {
+  switch (entry.kind) {
+    case 'service-router':
+      return (entry.routes ?? []).flatMap(({ destination }) => destination?.service || [])
+    case 'service-splitter':
+      return (entry.splits ?? []).flatMap(({ service }) => service || [])
+    case 'service-resolver': {
+      const sections = Object.values(entry.failover ?? {})
+      const targets = [entry.redirect, ...sections, ...sections.flatMap(({ targets = [] }) => targets)]
+      return targets.flatMap(target => target?.service || [])
+    }
+  }
+}
+
+/**
+ * Describes the part of a chain that leads to another datacenter or partition, which a peer's callers cannot reach. Undefined if there is
+ * none.
+ */
+function crossingOf({ nodes, targets, datacenter, partition }: DiscoveryChain): string | undefined {
+  const elsewhere = (id: string) => targets[id]?.datacenter !== undefined && targets[id].datacenter !== datacenter
+  for (const { resolver } of Object.values(nodes)) {
+    if (resolver && elsewhere(resolver.target)) return 'datacenter resolver redirect'
+    // A redirect to a sameness group has a target of its own. It is exempt, so that removing the first member is never refused.
+    if (resolver && targets[resolver.target]!.partition !== partition && resolver.target === targetId(targets[resolver.target]!))
+      return 'partition resolver redirect, route or split'
+    if (resolver?.failover?.targets.some(elsewhere)) return 'datacenter failover'
+  }
+  return undefined
+}

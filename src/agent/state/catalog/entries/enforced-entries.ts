@@ -1,0 +1,34 @@
+/** Refuses a config entry whose write would leave a restriction unenforced (mesh/validation/unenforced.ts). */
+import { MeshError } from '../../../../lib/errors.ts'
+import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
+import type { ApiGateway } from '../../../../mesh/config/gateway-entry.ts'
+import { refusalText } from '../../../../mesh/catalog/unenforced-extension.ts'
+import { unboundGuard, unenforcedSetting } from '../../../../mesh/validation/unenforced.ts'
+import { isParent } from '../../../../mesh/edge/binding.ts'
+import type { Tables } from '../tables/tables.ts'
+
+export function refuseUnenforced(next: ConfigEntry, tables: Tables): void {
+  const found =
+    unenforcedSetting(next) ?? (next.kind === 'http-route' ? unboundGuard(next, tables.configEntries('api-gateway').value) : undefined)
+  if (found) throw new MeshError('invalid', refusalText(found))
+  if (next.kind === 'api-gateway') refuseUnbinding(next, tables)
+}
+
+/**
+ * Throws if the change of a gateway would detach an HTTP route that requires a JWT, because other routes would then get its requests. A
+ * route that is already detached does not block the change. When the first gateway is written, all existing routes are checked against it.
+ */
+function refuseUnbinding(next: ApiGateway, tables: Tables): void {
+  const current = tables.configEntry('api-gateway', next.name).value
+  const isFirst = tables.configEntries('api-gateway').value.length === 0
+  for (const route of tables.configEntries('http-route').value) {
+    const here = isFirst ? route : { ...route, parents: route.parents?.filter(each => isParent(each, next)) ?? [] }
+    if ((!isFirst && !here.parents?.length) || (current && unboundGuard(here, [current]))) continue
+    const found = unboundGuard(here, [next])
+    if (found)
+      throw new MeshError(
+        'invalid',
+        refusalText({ text: `http-route/${route.name}: ${found.text}`, advice: 'change or delete that route first' }),
+      )
+  }
+}

@@ -1,4 +1,4 @@
-# `npm run gen`. Messages only: the grpc-js definition of the service is src/wire/peer-stream.ts. Unknown fields are kept and maps
+# `npm run gen`. Messages only: the grpc-js definition of the service is src/wire/peering/peer-stream.ts. Unknown fields are kept and maps
 # stay in order, so that what is decoded encodes to the same bytes.
 version: v2
 clean: true

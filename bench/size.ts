@@ -5,7 +5,7 @@
 import { get, type ClientRequest } from 'node:http'
 import { setTimeout as delay } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
-import { proxyNode } from '../src/wire/internal-api.ts'
+import { proxyNode } from '../src/wire/proxies/internal-api.ts'
 import { until } from '../test/support/processes.ts'
 import { AgentUnderTest, compare, forEachOf, root } from './agent-under-test.ts'
 

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import type * as isthmus from '../../src/index.ts'
 import { noAddress } from '../../src/lib/net/address.ts'
 import { wanBindKey } from '../../src/mesh/catalog/single-host.ts'
-import { rotatePath } from '../../src/wire/ca-api.ts'
+import { rotatePath } from '../../src/wire/cluster/ca-api.ts'
 import { call } from '../../test/support/processes.ts'
 import { answers, flood, requests, type Order } from './orders.ts'
 

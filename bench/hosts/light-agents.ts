@@ -15,7 +15,7 @@ import { Registry } from '../../src/lib/metrics.ts'
 import { HealthCheck } from '../../src/mesh/catalog/check.ts'
 import { Node } from '../../src/mesh/catalog/node.ts'
 import { NodeService } from '../../src/mesh/catalog/service.ts'
-import { internalApi, proxyNode } from '../../src/wire/internal-api.ts'
+import { internalApi, proxyNode } from '../../src/wire/proxies/internal-api.ts'
 
 export interface Task {
   agents: number

@@ -1,6 +1,6 @@
 /** A cluster of real processes that shares the service `api` with each of its peers. */
 import { join } from 'node:path'
-import { sharesPath } from '../../src/wire/shares.ts'
+import { sharesPath } from '../../src/wire/sharing/shares.ts'
 import { call, ClusterProcess } from '../../test/support/processes.ts'
 import { forEachOf } from '../agent-under-test.ts'
 import { endsWithUs } from '../machine/scratch.ts'

@@ -9,7 +9,7 @@ import { grpcTransport } from '../../src/agent/mesh/peering/transport.ts'
 import { systemClock } from '../../src/lib/clock.ts'
 import { decodeToken } from '../../src/mesh/peering/peering-token.ts'
 import { serviceId } from '../../src/mesh/names/spiffe.ts'
-import { markOpen } from '../../src/wire/freshness.ts'
+import { markOpen } from '../../src/wire/peering/freshness.ts'
 import { PeeringTrustBundle } from '../../src/wire/gen/peering.ts'
 import { sidecarSuffix } from '../../src/mesh/names/service-name.ts'
 import { externalSni } from '../../src/mesh/names/sni.ts'
@@ -23,7 +23,7 @@ import {
   type TypeUrl,
   typeUrls,
   upsert,
-} from '../../src/wire/peer-stream.ts'
+} from '../../src/wire/peering/peer-stream.ts'
 import type { ClusterProcess } from '../../test/support/processes.ts'
 
 export class ScriptedPeer {

@@ -3,7 +3,7 @@
 import { readFileSync } from 'node:fs'
 import { loadavg } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { viewsPath, type ViewsAnswer } from '../../src/wire/ui-views.ts'
+import { viewsPath, type ViewsAnswer } from '../../src/wire/views/ui-views.ts'
 import { ClusterProcess } from '../../test/support/processes.ts'
 import { newProfile, startBrowser, uiSettings, uiUrl } from '../../test/ui/browser.ts'
 

@@ -13,7 +13,7 @@ import { visible } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { UserStreams } from '../lib/host/user-input.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
-import { claimHeaders } from '../wire/audit.ts'
+import { claimHeaders } from '../wire/views/audit.ts'
 import type { Method, RequestPath, RequestOf, ResponseOf } from '../wire/api/api.ts'
 import { isForHttps, needsHttps, unreachable, AnswerError } from './errors.ts'
 import { awaitOwnAgent } from './default-agent.ts'
@@ -52,7 +52,7 @@ export class AgentClient {
    * The partition from the flag or the environment. If it is undefined, the agent uses the ACL token's partition, or else the agent's own.
    */
   readonly partition: string | undefined
-  /** The values of `X-Isthmus-Access` in all responses so far, including those of clients from `inPartition` (wire/access-report.ts). */
+  /** The values of `X-Isthmus-Access` in all responses so far, including those of clients from `inPartition` (wire/sharing/access-report.ts). */
   accessHeaders: string[] = []
   /** True if the last response came from an earlier release, which does not list the commands of its advice. */
   omitsCommands = false

@@ -1,5 +1,5 @@
 /**
- * HTTP client for the internal API of the agent (wire/internal-api.ts), over TCP or a unix socket. Every response is limited in size and
+ * HTTP client for the internal API of the agent (wire/proxies/internal-api.ts), over TCP or a unix socket. Every response is limited in size and
  * time.
  */
 import type { Agent as HttpConnections, ClientRequest, IncomingMessage } from 'node:http'
@@ -8,9 +8,9 @@ import type { Duplex } from 'node:stream'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { httpAgent, ownRequest } from '../lib/dial/http-agent.ts'
 import { MeshError, messageOf, type ErrorCode } from '../lib/errors.ts'
-import { proxyNode } from '../wire/internal-api.ts'
+import { proxyNode } from '../wire/proxies/internal-api.ts'
 import { requestAgent } from './request.ts'
-import { capabilityHeaders, ownCapabilities, xdsCapabilities } from '../wire/proxy-capabilities.ts'
+import { capabilityHeaders, ownCapabilities, xdsCapabilities } from '../wire/snapshots/proxy-capabilities.ts'
 
 const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 

@@ -5,7 +5,7 @@
 import { adviceOf, withCommands } from '../lib/text/advice.ts'
 import { visibleLines } from '../lib/text/escaped-text.ts'
 import { UserError } from '../lib/user-error.ts'
-import { readAccessHeader, reportLines, type AccessReport, type Removal } from '../wire/access-report.ts'
+import { readAccessHeader, reportLines, type AccessReport, type Removal } from '../wire/sharing/access-report.ts'
 import type { AgentCall } from './command.ts'
 import { withFlags, type Adviser } from './with-flags.ts'
 

@@ -5,7 +5,7 @@
 import type { Socket } from 'node:net'
 import type { edgeKinds, EdgeListener } from '../mesh/snapshot/edge-listener.ts'
 import type { SidecarPlan } from '../mesh/plan/plan.ts'
-import { JwtVerifier } from '../wire/jwt-verifier.ts'
+import { JwtVerifier } from '../wire/jwt/jwt-verifier.ts'
 import { sidecarView } from './admin-views.ts'
 import { InternalClient } from '../api-client/internal-client.ts'
 import { Certificates } from './control/certificates.ts'

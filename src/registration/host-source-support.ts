@@ -4,7 +4,7 @@
  */
 import { statusOf } from '../api-client/errors.ts'
 import { MeshError } from '../lib/errors.ts'
-import { internalApi } from '../wire/internal-api.ts'
+import { internalApi } from '../wire/proxies/internal-api.ts'
 
 export async function demandHostSource(get: (path: typeof internalApi.dataFormat) => Promise<unknown>): Promise<void> {
   try {

@@ -1,6 +1,6 @@
 /** The fields of config entries that the forms know, and functions that describe them briefly. Forms copy all other fields unchanged. */
 import type { ServiceName } from '../mesh/explain/why-report.ts'
-import type { Entry } from '../wire/ui-views.ts'
+import type { Entry } from '../wire/views/ui-views.ts'
 import { isSame, nameText } from './text.ts'
 
 export interface Jwt {

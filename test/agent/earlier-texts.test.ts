@@ -9,8 +9,8 @@ import { causeOf } from '../../src/mesh/catalog/check-cause.ts'
 import { HealthCheck } from '../../src/mesh/catalog/check.ts'
 import { markOf } from '../../src/mesh/records/failure-marks.ts'
 import { expiryOf, wasDenied } from '../../src/mesh/sharing/share-state.ts'
-import { grpcCodes } from '../../src/wire/peer-stream.ts'
-import { encodeCauses, ProxyNodeReport, withCauses } from '../../src/wire/proxy-node-report.ts'
+import { grpcCodes } from '../../src/wire/peering/peer-stream.ts'
+import { encodeCauses, ProxyNodeReport, withCauses } from '../../src/wire/proxies/proxy-node-report.ts'
 
 const reworded = 'any other words'
 

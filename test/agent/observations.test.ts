@@ -3,7 +3,7 @@ import t from 'tap'
 import { observedLimits, type Observation } from '../../src/agent/operations/observed/observations.ts'
 import { ProxyConfig } from '../../src/mesh/catalog/service.ts'
 import { serviceId } from '../../src/mesh/names/spiffe.ts'
-import { internalApi } from '../../src/wire/internal-api.ts'
+import { internalApi } from '../../src/wire/proxies/internal-api.ts'
 import { against } from '../cli/harness.ts'
 import { agentParts, agentWithHttp } from '../support/scenes/agent-parts.ts'
 

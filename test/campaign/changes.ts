@@ -1,6 +1,6 @@
 /** Writes shares, intentions, imports and pins, and updates the model (policy.ts) from the access report of each response. A site makes one change at a time. */
-import { accessHeader, readAccessHeader, type AccessReport } from '../../src/wire/access-report.ts'
-import { sharesPath, type ShareResult } from '../../src/wire/shares.ts'
+import { accessHeader, readAccessHeader, type AccessReport } from '../../src/wire/sharing/access-report.ts'
+import { sharesPath, type ShareResult } from '../../src/wire/sharing/shares.ts'
 import { writeGuest } from './guests.ts'
 import { count, note, violation } from './journal.ts'
 import { guestRulesOf, ImportRule, importsOf, PinRule, rulesOf, rulesOn, storedRulesOf, type Rule, type Terms } from './policy.ts'

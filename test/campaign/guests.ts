@@ -1,6 +1,6 @@
 /** The guest of each site. Each of its callers has two certificates, whose pins are added and removed like rules. */
-import { guestsPath, type GuestResult } from '../../src/wire/guests.ts'
-import type { AccessReport } from '../../src/wire/access-report.ts'
+import { guestsPath, type GuestResult } from '../../src/wire/sharing/guests.ts'
+import type { AccessReport } from '../../src/wire/sharing/access-report.ts'
 import { issue, type Issued } from '../support/partner-pki.ts'
 import type { Site } from './site.ts'
 

@@ -1,7 +1,7 @@
 /** Enrols instances of b that have no agent, and evicts them. An evicted workload keeps running until the end of the round, as a stray one would. */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Removal } from '../../src/wire/access-report.ts'
+import type { Removal } from '../../src/wire/sharing/access-report.ts'
 import { startApp } from './apps.ts'
 import { grant, isFinal, probeRules } from './changes.ts'
 import { count, violation } from './journal.ts'

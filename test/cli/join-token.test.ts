@@ -3,7 +3,7 @@ import t from 'tap'
 import { join } from '../../src/agent/apis/client/link/joining.ts'
 import { systemClock } from '../../src/lib/clock.ts'
 import { createKey } from '../../src/lib/tls/signing-request.ts'
-import { decodeJoinToken } from '../../src/wire/join-token.ts'
+import { decodeJoinToken } from '../../src/wire/cluster/join-token.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'
 

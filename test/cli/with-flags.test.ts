@@ -47,7 +47,7 @@ const printedAsIs = `
   agent/identity/ca/root-keeper.ts agent/state/catalog/entries/bootstrap-entries.ts agent/state/catalog/history-writes.ts agent/apis/client/link/joining.ts
   agent/identity/config agent/wiring/listeners agent/mesh/members agent/operations/notify/message.ts agent/state/store agent/mesh/peering/warnings.ts agent/apis/http/parameters.ts
   agent/apis/http/endpoints/agent/agent.ts agent/apis/http/endpoints/connect/intentions.ts api-client/default-agent.ts mesh/catalog/registration.ts
-  mesh/explain/entry-with-source.ts wire/invitation.ts wire/join-token.ts`
+  mesh/explain/entry-with-source.ts wire/sharing/invitation.ts wire/cluster/join-token.ts`
 const advising = [
   ...['agent', 'api-client', 'cli/commands/check', 'kubernetes/adoption', 'lib', 'mesh', 'wire'].map(path => `src/${path}`),
   ...printedAsIs.match(/\S+/g)!.map(path => `:!src/${path}`),

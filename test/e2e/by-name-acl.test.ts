@@ -3,7 +3,7 @@ import t from 'tap'
 import { createLogger } from '../../src/lib/log.ts'
 import { clientOnlyId } from '../../src/mesh/catalog/client-only.ts'
 import { Sidecar } from '../../src/proxy/sidecar.ts'
-import { internalApi } from '../../src/wire/internal-api.ts'
+import { internalApi } from '../../src/wire/proxies/internal-api.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 
 const cluster = await ClusterProcess.start('dc1', {

@@ -1,6 +1,6 @@
 // `why` and `whatif` for clients of gateways, compared with what the running gateway answers; and what a token sees of gateways in the web UI.
 import t from 'tap'
-import { viewsPath, type ViewsAnswer, type WhatIfAnswer } from '../../src/wire/ui-views.ts'
+import { viewsPath, type ViewsAnswer, type WhatIfAnswer } from '../../src/wire/views/ui-views.ts'
 import { against } from '../cli/harness.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { keySet, signingKey } from '../support/key-server.ts'

@@ -6,7 +6,7 @@ import { isDrainLost } from '../../src/kubernetes/pod/lost-drain.ts'
 import { Reporter } from '../../src/kubernetes/pod/reporter.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { startSidecar } from '../../src/proxy/sidecar.ts'
-import type { Sighting } from '../../src/wire/observed.ts'
+import type { Sighting } from '../../src/wire/proxies/observed.ts'
 import { endpointAt, hasEndpoint, startScene, webId } from '../support/scenes/proxy-scene.ts'
 
 /** `web` holds a connection to `db`, whose pod then terminates. */

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { putRecord } from '../../src/agent/state/catalog/commit.ts'
 import { keys } from '../../src/agent/state/catalog/keys.ts'
-import { accessHeader } from '../../src/wire/access-report.ts'
+import { accessHeader } from '../../src/wire/sharing/access-report.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 
 const agent = await agentWithHttp({ defaultAction: 'deny' })

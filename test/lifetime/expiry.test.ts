@@ -2,7 +2,7 @@
 import { readdirSync, readFileSync, rmSync } from 'node:fs'
 import { get } from 'node:https'
 import t from 'tap'
-import type { ShareRow } from '../../src/wire/shares.ts'
+import type { ShareRow } from '../../src/wire/sharing/shares.ts'
 import { call, until } from '../support/processes.ts'
 import { dayMs, minuteMs, needsFaketime, startWorld, type Host, type Server } from './world.ts'
 

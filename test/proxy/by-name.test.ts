@@ -4,7 +4,7 @@ import type { NameResource } from '../../src/mesh/snapshot/snapshot.ts'
 import { captureAddress } from '../../src/mesh/plan/transparent.ts'
 import { hostIn } from '../../src/proxy/capture/host-peek.ts'
 import { Subscriptions } from '../../src/proxy/control/subscriptions.ts'
-import { nameChange, nameLimits, namesHeader, namesHeaders, parseNames } from '../../src/wire/name-subscriptions.ts'
+import { nameChange, nameLimits, namesHeader, namesHeaders, parseNames } from '../../src/wire/snapshots/name-subscriptions.ts'
 import * as fc from '../support/fast-check.ts'
 
 const runs = { seed: 40, numRuns: process.env['ISTHMUS_DEEP'] === '1' ? 200_000 : 2000 }

@@ -1,7 +1,7 @@
 // A share is edited and renewed in the browser, and real calls follow.
 import { createServer } from 'node:http'
 import t from 'tap'
-import type { ShareRow } from '../../src/wire/shares.ts'
+import type { ShareRow } from '../../src/wire/sharing/shares.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, until } from '../support/processes.ts'
 import { dialogOf, field, inspect, newProfile, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'

@@ -1,6 +1,6 @@
 /** Wires the notifier of a server, which gets the problems from the leader. */
-import { ProblemReading, type Subject } from '../../wire/notified-problems.ts'
-import { serverApi } from '../../wire/server-link.ts'
+import { ProblemReading, type Subject } from '../../wire/cluster/notified-problems.ts'
+import { serverApi } from '../../wire/cluster/server-link.ts'
 import type { ServerRelay } from './cluster/server-relay.ts'
 import type { Traffic } from '../operations/diagnostics/traffic.ts'
 import { Notifier, type NotifierOptions } from '../operations/notify/notifier.ts'

@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
 import { visible } from '../../lib/text/escaped-text.ts'
-import { actorText, auditPath, changeLines, type AuditRecord } from '../../wire/audit.ts'
+import { actorText, auditPath, changeLines, type AuditRecord } from '../../wire/views/audit.ts'
 import { agentCommand, checkFormat, say, wholeNumber, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { printNotes } from '../known-names.ts'

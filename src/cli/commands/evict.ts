@@ -1,7 +1,7 @@
 /** `isthmus evict`: removes a stray workload or host with its tokens. */
 import type { Command } from 'commander'
 import { doing } from '../../api-client/errors.ts'
-import { evictPath } from '../../wire/access-report.ts'
+import { evictPath } from '../../wire/sharing/access-report.ts'
 import { printRemoval } from '../access-report.ts'
 import { agentCommand, checkFormat, withFormat } from '../command.ts'
 import type { CliContext } from '../context.ts'

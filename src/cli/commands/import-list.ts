@@ -10,7 +10,7 @@ import { nearName } from '../../lib/text/near-name.ts'
 import { pagesText } from '../../mesh/match/allowed-origin.ts'
 import { coversService } from '../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../mesh/names/service-name.ts'
-import { importsPath, type ImportRow, isShared } from '../../wire/imports.ts'
+import { importsPath, type ImportRow, isShared } from '../../wire/sharing/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../command.ts'
 import { printNotes } from '../known-names.ts'
 

@@ -1,7 +1,7 @@
 /** Opens the local ports of `isthmus import --listen`. The agent does the work (agent/operations/apps/README.md). */
 import { diffLine } from '../../mesh/sharing/differences.ts'
 import type { ImportTarget } from '../../mesh/sharing/import-items.ts'
-import { portsPath } from '../../wire/apps.ts'
+import { portsPath } from '../../wire/sharing/apps.ts'
 import { printAccess } from '../access-report.ts'
 import { type AgentCall, checkFormat, say } from '../command.ts'
 import { hostOperation } from '../host-operation.ts'

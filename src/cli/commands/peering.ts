@@ -15,7 +15,7 @@ import {
   type Format,
 } from '../command.ts'
 import { apiPath } from '../../api-client/api-path.ts'
-import { offboardPath } from '../../wire/access-report.ts'
+import { offboardPath } from '../../wire/sharing/access-report.ts'
 import { printRemoval, printWarnings } from '../access-report.ts'
 import type { CliContext } from '../context.ts'
 import { registerPeeringLimit } from './peering-limit.ts'

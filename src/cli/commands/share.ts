@@ -10,8 +10,8 @@ import { shellWord } from '../../lib/text/shell-word.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { appliedPath, shareKey } from '../../mesh/records/applied-files.ts'
-import { appsPath } from '../../wire/apps.ts'
-import { sharesPath, type ShareResult, shareStateOf } from '../../wire/shares.ts'
+import { appsPath } from '../../wire/sharing/apps.ts'
+import { sharesPath, type ShareResult, shareStateOf } from '../../wire/sharing/shares.ts'
 import {
   agentCommand,
   checkFormat,

@@ -9,7 +9,7 @@ import { visible } from '../../lib/text/escaped-text.ts'
 import { UserError } from '../../lib/user-error.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
-import type { AppRow } from '../../wire/apps.ts'
+import type { AppRow } from '../../wire/sharing/apps.ts'
 import {
   importAddresses,
   partnerStateTexts,
@@ -21,7 +21,7 @@ import {
   type StatusProblem,
   countText,
   problemCounts,
-} from '../../wire/status.ts'
+} from '../../wire/views/status.ts'
 import { agentCommand, checkFormat, say, table, withFormat, type AgentCall } from '../command.ts'
 import type { CliContext } from '../context.ts'
 import { printNotes } from '../known-names.ts'

@@ -8,7 +8,7 @@ import { observationKey, type Observation, type ObservedService } from '../../ag
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { podMeta } from '../../mesh/catalog/kubernetes.ts'
 import { shortTime } from '../../mesh/records/traffic-summary.ts'
-import type { Sighting, Suggestions } from '../../wire/observed.ts'
+import type { Sighting, Suggestions } from '../../wire/proxies/observed.ts'
 import { postEvent } from '../controllers/events.ts'
 import type { Scope } from '../controllers/work-queue.ts'
 import type { MeshPod } from '../mesh-pod.ts'

@@ -8,7 +8,7 @@ import { asResource, notesSource } from '../resources/status.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import type { ResourceKind } from '../resources/kinds.ts'
-import { accessLines, shortened } from '../../wire/access-report.ts'
+import { accessLines, shortened } from '../../wire/sharing/access-report.ts'
 import { withGroupsExpanded } from '../../agent/mesh/sharing/group-changes.ts'
 
 /** Runs a write of config entries for the resource `source` (`NAMESPACE/NAME`). The report follows in the background. */

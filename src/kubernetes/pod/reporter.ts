@@ -11,7 +11,7 @@ import type { Logger } from '../../lib/log.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import { drainTimes } from '../../proxy/drain-times.ts'
 import type { CallerObserver } from '../../proxy/inbound/caller-observer.ts'
-import { maxSightings, observedPath, ObservedReply, type Sighting } from '../../wire/observed.ts'
+import { maxSightings, observedPath, ObservedReply, type Sighting } from '../../wire/proxies/observed.ts'
 import { isDrainLost, type Draining } from './lost-drain.ts'
 
 const limits = { calls: 1000, plaintext: 200, sourcesPerPort: 50, repeatMs: 30_000, pauseMs: 2000, timeoutMs: 5000 } as const

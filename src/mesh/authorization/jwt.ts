@@ -1,6 +1,6 @@
 /**
  * The JWT handling that needs no key: parsing tokens, finding them in a request, and checking their claims against providers and
- * intentions. A token that does not follow RFC 7515 and 7519 exactly is ignored. Signatures are verified by wire/jwt-verifier.ts.
+ * intentions. A token that does not follow RFC 7515 and 7519 exactly is ignored. Signatures are verified by wire/jwt/jwt-verifier.ts.
  */
 import { isObject } from '../../lib/shape.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'

@@ -1,6 +1,6 @@
 /**
  * The sidecars behind the mesh gateways of an isthmus peer. The exporter lists the healthy ones under opaque keys. A caller names a key in
- * its ClientHello (wire/instance-protocol.ts), and the gateway passes that connection to the sidecar with the key. A peer sends this data,
+ * its ClientHello (wire/peering/instance-protocol.ts), and the gateway passes that connection to the sidecar with the key. A peer sends this data,
  * so the schema limits everything that costs a caller time or memory.
  */
 import * as z from 'zod'

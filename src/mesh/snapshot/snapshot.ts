@@ -499,21 +499,21 @@ export interface SyncMarker {
   revision: number
   /** Set by agents that are not servers: how long ago a server confirmed the resources. */
   ageMs?: number | undefined
-  /** True if the snapshot equals the one whose digest the receiver sent, so that no resources were resent (wire/snapshot-digest.ts). */
+  /** True if the snapshot equals the one whose digest the receiver sent, so that no resources were resent (wire/snapshots/snapshot-digest.ts). */
   isHeld?: boolean | undefined
   /** The wall clock of the server, or a client agent's estimate of it. Earlier releases do not send it. */
   nowMs?: number | undefined
   /**
    * Key for the next request that changes the subscribed names. It comes in the first `sync`, and in each one that completes such a change
-   * (wire/name-subscriptions.ts). Earlier releases do not send it.
+   * (wire/snapshots/name-subscriptions.ts). Earlier releases do not send it.
    */
   namesKey?: string | undefined
   asks?: Asks | undefined
 }
 
 /**
- * Requests from a server to the proxy, valid until the next `sync`. The key is the subject: `traffic` (wire/traffic-report.ts), `taps`
- * (records/tap.ts) or `confirm` (wire/internal-api.ts). Agents forward the requests without reading or storing them. A proxy ignores
+ * Requests from a server to the proxy, valid until the next `sync`. The key is the subject: `traffic` (wire/proxies/traffic-report.ts), `taps`
+ * (records/tap.ts) or `confirm` (wire/proxies/internal-api.ts). Agents forward the requests without reading or storing them. A proxy ignores
  * subjects that it does not know.
  */
 export const Asks = z.record(z.string(), z.unknown())

@@ -1,7 +1,7 @@
 /** Chooses the backend for a connection to a Kubernetes Service, as kube-proxy chooses an endpoint: at random, or by session affinity. */
 import { LRUCache } from 'lru-cache'
 import { addressOf, type Backend } from '../../mesh/snapshot/snapshot.ts'
-import { nameLimits } from '../../wire/name-subscriptions.ts'
+import { nameLimits } from '../../wire/snapshots/name-subscriptions.ts'
 
 export class BackendChoice {
   /** The id of the last backend of each Service port with session affinity. */

@@ -1,6 +1,6 @@
 /**
  * The names of a host with `up --dns`, as the sidecar of `host` has them in its plan. It answers DNS queries for them and for nothing else,
- * and lists them in a file for the root process that maintains /etc/hosts (wire/host-names.ts).
+ * and lists them in a file for the root process that maintains /etc/hosts (wire/dns/host-names.ts).
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -28,7 +28,7 @@ import {
   isHostName,
   nowhere,
   probe,
-} from '../../wire/host-names.ts'
+} from '../../wire/dns/host-names.ts'
 import { reply } from './mesh-dns.ts'
 
 /** The forms in which Consul's clients look a peer's service up. They get the answers of its virtual name. */

@@ -4,8 +4,8 @@ import { readFile } from 'node:fs/promises'
 import { connect } from 'node:net'
 import { text } from 'node:stream/consumers'
 import { hostPort, type HostPort } from '../../lib/net/address.ts'
-import { maxFaultNames, type NamesFault, probe } from '../../wire/host-names.ts'
-import { hostsPath, parseHosts } from '../../wire/hosts-file.ts'
+import { maxFaultNames, type NamesFault, probe } from '../../wire/dns/host-names.ts'
+import { hostsPath, parseHosts } from '../../wire/dns/hosts-file.ts'
 
 const probeMs = 2000
 /** Each lookup reads all of /etc/hosts, so only this many imported host names are looked up. */

@@ -1,7 +1,7 @@
 /** Repeats the check of the host's names. A fault counts once two checks in a row have found it, because /etc/hosts follows a change late. */
 import type { Clock, Timer } from '../../lib/clock.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
-import type { NamesFault } from '../../wire/host-names.ts'
+import type { NamesFault } from '../../wire/dns/host-names.ts'
 
 const intervalMs = { healthy: 30_000, faulty: 5000 } as const
 

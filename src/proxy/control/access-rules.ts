@@ -1,4 +1,4 @@
-/** Follows a proxy's access rules while its token is refused, so that it misses no denial (wire/access-rules.ts). */
+/** Follows a proxy's access rules while its token is refused, so that it misses no denial (wire/proxies/access-rules.ts). */
 import { sign } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import type { InternalClient } from '../../api-client/internal-client.ts'
@@ -7,8 +7,8 @@ import type { Logger } from '../../lib/log.ts'
 import { mayImport } from '../../mesh/authorization/imports.ts'
 import { resourceKey, type Resources } from '../../mesh/plan/plan.ts'
 import type { Resource, Self } from '../../mesh/snapshot/snapshot.ts'
-import { accessRulesLimits, accessRulesPath, AccessRulesResponse, signedText, type ServiceRules } from '../../wire/access-rules.ts'
-import { decodeResource } from '../../wire/snapshot-reader.ts'
+import { accessRulesLimits, accessRulesPath, AccessRulesResponse, signedText, type ServiceRules } from '../../wire/proxies/access-rules.ts'
+import { decodeResource } from '../../wire/snapshots/snapshot-reader.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { selfIn } from './cluster-guard.ts'
 

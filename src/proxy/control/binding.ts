@@ -3,7 +3,7 @@
  * replaces the whole binding.
  */
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
-import { JwtVerifier, type LoadedKeys } from '../../wire/jwt-verifier.ts'
+import { JwtVerifier, type LoadedKeys } from '../../wire/jwt/jwt-verifier.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 
 export interface SidecarBinding {

@@ -6,7 +6,7 @@ import { LRUCache } from 'lru-cache'
 import { groupBy } from '../../lib/collections/group-by.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
-import { type CallCounts, type CallOutcome, outcomeLimits, reportLimits, type UpstreamCounts } from '../../wire/traffic-report.ts'
+import { type CallCounts, type CallOutcome, outcomeLimits, reportLimits, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 import { wasServed } from './peer-calls.ts'
 import { countedBetween, type TrafficSample } from './traffic-sample.ts'
 

@@ -10,7 +10,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { decode, encode } from '../../lib/shape.ts'
 import type { EdgeCertificate } from '../../mesh/snapshot/edge-listener.ts'
-import { edgeKeyPath, KeyRequest, KeyResponse } from '../../wire/edge-keys.ts'
+import { edgeKeyPath, KeyRequest, KeyResponse } from '../../wire/proxies/edge-keys.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 
 export const certificateLimits = { checkEveryMs: 2000, fileBytes: 1024 * 1024 } as const

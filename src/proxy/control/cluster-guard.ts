@@ -8,8 +8,8 @@ import type { Logger } from '../../lib/log.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
 import { resourceKey, type Resources } from '../../mesh/plan/plan.ts'
 import { names, type Roots, type Self } from '../../mesh/snapshot/snapshot.ts'
-import { heldGenerationHeader } from '../../wire/internal-api.ts'
-import { replacedAdvice } from '../../wire/replaced-server.ts'
+import { heldGenerationHeader } from '../../wire/proxies/internal-api.ts'
+import { replacedAdvice } from '../../wire/cluster/replaced-server.ts'
 
 export class ClusterGuard {
   readonly #logger: Logger

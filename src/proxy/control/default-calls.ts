@@ -5,7 +5,7 @@
 import { systemClock, type Clock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { internalApi } from '../../wire/internal-api.ts'
+import { internalApi } from '../../wire/proxies/internal-api.ts'
 import { abortAfter } from '../../lib/time/abort.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 

@@ -12,7 +12,7 @@ import { outOfDate, renewalTime, untilRenewal, whenDue, type DueTimer } from '..
 import { decode, encode } from '../../lib/shape.ts'
 import { defaultPartition, otherPartition } from '../../mesh/names/partition-name.ts'
 import { partitionOfId } from '../../mesh/names/spiffe.ts'
-import { internalApi, SignRequest, SignResponse } from '../../wire/internal-api.ts'
+import { internalApi, SignRequest, SignResponse } from '../../wire/proxies/internal-api.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { isTrustedChain } from '../../lib/tls/certificate-chain.ts'
 import { createCsr, createKey } from '../../lib/tls/signing-request.ts'

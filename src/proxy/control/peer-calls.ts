@@ -4,8 +4,8 @@
  */
 import { RecentMap } from '../../lib/collections/recent-map.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
-import { maxSightings, type PeerCall } from '../../wire/observed.ts'
-import type { CallerCounts, Counts } from '../../wire/traffic-report.ts'
+import { maxSightings, type PeerCall } from '../../wire/proxies/observed.ts'
+import type { CallerCounts, Counts } from '../../wire/proxies/traffic-report.ts'
 import type { TrafficSample } from './traffic-sample.ts'
 import { shortened } from './traffic-targets.ts'
 

@@ -1,4 +1,4 @@
-/** Answers the questions of a server (wire/proxy-queries.ts), each once. */
+/** Answers the questions of a server (wire/proxies/proxy-queries.ts), each once. */
 import type { Logger } from '../../lib/log.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { messageOf } from '../../lib/errors.ts'
@@ -6,7 +6,7 @@ import { recentWarnings } from '../../lib/log.ts'
 import { createRegistry, readMetrics } from '../../lib/metrics.ts'
 import { isObject } from '../../lib/shape.ts'
 import { buildName } from '../../lib/version.ts'
-import { type ProcessLog, ProxyQuery, answerPath } from '../../wire/proxy-queries.ts'
+import { type ProcessLog, ProxyQuery, answerPath } from '../../wire/proxies/proxy-queries.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import { probeEndpoints } from './endpoint-probe.ts'
 

@@ -1,5 +1,5 @@
 /**
- * Receives the snapshot stream of a proxy from its agent (wire/snapshot-reader.ts).
+ * Receives the snapshot stream of a proxy from its agent (wire/snapshots/snapshot-reader.ts).
  * After an invalid line or a timeout the stream is opened again with backoff, and the last complete snapshot stays in use. The agent
  * sends a `sync` every few seconds, so a dead connection is noticed.
  */
@@ -13,10 +13,10 @@ import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { Asks, Resource, SyncMarker } from '../../mesh/snapshot/snapshot.ts'
-import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs, staleCacheSuffix } from '../../wire/internal-api.ts'
-import { nameChange, namesHeaders } from '../../wire/name-subscriptions.ts'
-import { deltasHeader } from '../../wire/snapshot-deltas.ts'
-import { decodeChange, SnapshotReader } from '../../wire/snapshot-reader.ts'
+import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs, staleCacheSuffix } from '../../wire/proxies/internal-api.ts'
+import { nameChange, namesHeaders } from '../../wire/snapshots/name-subscriptions.ts'
+import { deltasHeader } from '../../wire/snapshots/snapshot-deltas.ts'
+import { decodeChange, SnapshotReader } from '../../wire/snapshots/snapshot-reader.ts'
 import { readText, type InternalClient } from '../../api-client/internal-client.ts'
 import { AgentWait } from './agent-wait.ts'
 import type { ProxyCache } from './cache.ts'

@@ -4,7 +4,7 @@
  */
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import { outsideMesh, type NameResource } from '../../mesh/snapshot/snapshot.ts'
-import { withinNameLimits } from '../../wire/name-subscriptions.ts'
+import { withinNameLimits } from '../../wire/snapshots/name-subscriptions.ts'
 
 const maxRefused = 64
 /** Rate limit for subscription requests whose new names are all refused. Names that are used during the wait share the next request. */

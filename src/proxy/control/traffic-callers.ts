@@ -2,7 +2,7 @@
  * Computes the usage by caller for a traffic report. Each peer gets an equal number of the report's rows, and a peer's total stays correct
  * however many service names its callers use.
  */
-import { busiestCallers, reportLimits, type CallerCounts } from '../../wire/traffic-report.ts'
+import { busiestCallers, reportLimits, type CallerCounts } from '../../wire/proxies/traffic-report.ts'
 import type { CallerUsage, Usage } from '../telemetry/caller-usage.ts'
 
 export type CallerSample = Map<Usage, CallerCounts>

@@ -2,7 +2,7 @@
  * The inbound rates of the last minutes, in total and by peer. They are recorded even while the agent asks for no reports, so that a page
  * of the UI can show them as soon as it opens.
  */
-import { historyLimits, type TrafficReport } from '../../wire/traffic-report.ts'
+import { historyLimits, type TrafficReport } from '../../wire/proxies/traffic-report.ts'
 import type { TrafficSample } from './traffic-sample.ts'
 
 /** Counts by peer. The key '' has the total of all callers. */

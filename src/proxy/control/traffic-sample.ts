@@ -1,6 +1,6 @@
 /** Takes samples of a proxy's counters, and computes what was counted between two samples. This adds no cost to requests. */
 import type { Plan } from '../../mesh/plan/plan.ts'
-import { reportLimits, type CallCounts, type Counts, type FailureCause, type TrafficReport } from '../../wire/traffic-report.ts'
+import { reportLimits, type CallCounts, type Counts, type FailureCause, type TrafficReport } from '../../wire/proxies/traffic-report.ts'
 import type { Avoided, ProxyMetrics } from '../telemetry/metrics.ts'
 import { callersBetween, sampleCallers, type CallerSample } from './traffic-callers.ts'
 import { avoidedBy, sampleServed, servedBetween, type ServedSample } from './traffic-served.ts'

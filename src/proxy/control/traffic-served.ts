@@ -1,6 +1,6 @@
 /** Samples the calls that peers have served, whichever name the app dialled, and the targets and instances that calls avoid. */
 import { names } from '../../mesh/snapshot/snapshot.ts'
-import { reportLimits, type Counts, type UpstreamCounts } from '../../wire/traffic-report.ts'
+import { reportLimits, type Counts, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 import type { Avoided, ProxyMetrics, ServedTallies } from '../telemetry/metrics.ts'
 import { namesOf, shortened } from './traffic-targets.ts'
 

@@ -5,7 +5,7 @@
 import { targetName } from '../../mesh/explain/why-route.ts'
 import type { Plan } from '../../mesh/plan/plan.ts'
 import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
-import { reportLimits, type Target, type UpstreamCounts } from '../../wire/traffic-report.ts'
+import { reportLimits, type Target, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 
 /** Returns the `target` member for a service of a peer or another partition, and an empty object for a service of this partition. */
 export function remoteTarget(to: Target | undefined): { target?: Target } {

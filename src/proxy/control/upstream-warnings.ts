@@ -9,7 +9,7 @@ import { faultFractions, explainFailures, ownerName } from '../../mesh/explain/e
 import { shown } from '../../mesh/names/service-name.ts'
 import { failingTarget } from '../../mesh/records/failing-target.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
-import type { Target, UpstreamCounts } from '../../wire/traffic-report.ts'
+import type { Target, UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 
 /** A fault is logged again only after `quietMs` without it. */
 export const warningLimits = { ...faultFractions, quietMs: 60_000 } as const

@@ -39,7 +39,7 @@ import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/records/request-facts.ts'
 import { retireLimits } from '../io/retire.ts'
-import { probeProtocol, probeRefusal } from '../../wire/gateway-probe.ts'
+import { probeProtocol, probeRefusal } from '../../wire/peering/gateway-probe.ts'
 import { GuestTerminators, type GuestTerminatorsOptions } from './guests/guest-terminators.ts'
 import { wrappedStream } from '../../lib/node-internals/handles.ts'
 

@@ -6,7 +6,7 @@ import { restoreCookieDomains, type CookieHead } from '../../mesh/match/cookie-r
 import type { Principal } from '../../mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import type { Carried } from '../../wire/jwt-verifier.ts'
+import type { Carried } from '../../wire/jwt/jwt-verifier.ts'
 import type { SidecarBinding } from '../control/binding.ts'
 import type { RequestHead } from '../http1/head.ts'
 import type { Outcome, Refused, ConnectFailure } from '../http1/request-handler.ts'

@@ -8,8 +8,8 @@ import type { Logger } from '../../lib/log.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { KeySource } from '../../mesh/config/key-source.ts'
 import type { JwtProviderResource } from '../../mesh/snapshot/snapshot.ts'
-import type { Key, LoadedKeys } from '../../wire/jwt-verifier.ts'
-import type { KeyFailure, KeyRefresher } from '../../wire/key-refresher.ts'
+import type { Key, LoadedKeys } from '../../wire/jwt/jwt-verifier.ts'
+import type { KeyFailure, KeyRefresher } from '../../wire/jwt/key-refresher.ts'
 
 /** Longest time that a starting proxy waits for keys. */
 const startWaitMs = 5000
@@ -97,7 +97,7 @@ export class ProviderKeys {
 
   async #follow(provider: string, followed: Followed, canFetch: Promise<unknown> | undefined): Promise<void> {
     const [{ KeyRefresher }, { readKeySet }] = await Promise.all([
-      import('../../wire/key-refresher.ts'),
+      import('../../wire/jwt/key-refresher.ts'),
       import('./read-key-set.ts'),
       canFetch,
     ])

@@ -7,7 +7,7 @@ import { verifiedText, withChecksum } from '../../lib/text/checked-json.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
-import { HostSidecar, HostSidecars, hostSidecarsPath } from '../../wire/host-sidecars.ts'
+import { HostSidecar, HostSidecars, hostSidecarsPath } from '../../wire/proxies/host-sidecars.ts'
 import { makeCacheDirectory, ProxyCache } from '../control/cache.ts'
 import type { ServiceTokens } from './service-tokens.ts'
 

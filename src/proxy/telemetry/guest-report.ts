@@ -3,7 +3,7 @@
  * so the number of entries is bounded.
  */
 import { LRUCache } from 'lru-cache'
-import { reportLimits, type GuestsReport } from '../../wire/traffic-report.ts'
+import { reportLimits, type GuestsReport } from '../../wire/proxies/traffic-report.ts'
 
 /** A cause is reported until it has not occurred for this long, so that an operator still finds it after a partner's complaint. */
 const reportedMs = 15 * 60_000

@@ -4,7 +4,7 @@
  * connection, as nginx does without a client certificate: it answers several requests in a row with 400.
  */
 import { isIP } from 'node:net'
-import type { TrafficReport } from '../../wire/traffic-report.ts'
+import type { TrafficReport } from '../../wire/proxies/traffic-report.ts'
 import { isHostRefusal } from '../../mesh/match/host-rewrite.ts'
 
 const limits = { hosts: 64, nameLength: 256, reportedMs: 60_000, run: 5 } as const

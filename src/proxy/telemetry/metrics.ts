@@ -3,10 +3,10 @@
  * their own limit. A request increments plain counters that were looked up beforehand, and prom-client reads them at each scrape.
  */
 import type { Cause } from './request-record.ts'
-import type { KeyFailure } from '../../wire/key-refresher.ts'
+import type { KeyFailure } from '../../wire/jwt/key-refresher.ts'
 import { createRegistry, Gauge, readMetrics, registerCollected, registerCounter, Registry, type MetricsJson } from '../../lib/metrics.ts'
 import type { EjectionCause } from '../../mesh/balance/outlier.ts'
-import type { NamesFault } from '../../wire/host-names.ts'
+import type { NamesFault } from '../../wire/dns/host-names.ts'
 import { isServerError } from '../../mesh/balance/request-attempts.ts'
 import type { AvoidanceCause } from '../../mesh/records/avoidance.ts'
 import type { WhyCode } from '../../mesh/records/failure-reasons.ts'

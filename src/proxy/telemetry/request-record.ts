@@ -15,7 +15,7 @@ import type { Outcome } from '../http1/request-handler.ts'
 import type { Recorder } from './recorder.ts'
 import type { OpenSpan } from './tracer.ts'
 import type { WaitingRequests } from './waiting-requests.ts'
-import { slowMs } from '../../wire/traffic-report.ts'
+import { slowMs } from '../../wire/proxies/traffic-report.ts'
 
 /** A request head of HTTP/1.x, which has a version and a host, or of HTTP/2. */
 export interface RecordedHead extends TracedHead {

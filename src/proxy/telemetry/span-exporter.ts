@@ -13,7 +13,7 @@ import { httpAgent, ownRequest } from '../../lib/dial/http-agent.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { withTrust } from '../../lib/tls/tls-trust.ts'
 import type { Tracing } from '../../mesh/config/tracing-settings.ts'
-import { otlpRejected, otlpRequest, zipkinRequest, type Attributes, type Span } from '../../wire/spans.ts'
+import { otlpRejected, otlpRequest, zipkinRequest, type Attributes, type Span } from '../../wire/proxies/spans.ts'
 import type { Losses } from './log-writer.ts'
 
 export const exporterLimits = {

@@ -11,7 +11,7 @@ import { addressParts, type CallFacts } from '../../mesh/records/request-facts.t
 import { parseTraceparent, readB3, writeContext, type TraceContext } from '../../mesh/records/trace-context.ts'
 import type { Tracing } from '../../mesh/config/tracing-settings.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
-import type { Span } from '../../wire/spans.ts'
+import type { Span } from '../../wire/proxies/spans.ts'
 import { TokenBucket } from '../../lib/time/token-bucket.ts'
 import type { Losses } from './log-writer.ts'
 import type { RequestRecord } from './request-record.ts'

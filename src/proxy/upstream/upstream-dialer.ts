@@ -37,7 +37,7 @@ import { headStartMs, raceDials } from './dial-race.ts'
 import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../telemetry/request-record.ts'
-import { instanceProtocol } from '../../wire/instance-protocol.ts'
+import { instanceProtocol } from '../../wire/peering/instance-protocol.ts'
 import type { UpstreamLimits } from './upstream-limits.ts'
 import { probeLimits } from './probes.ts'
 

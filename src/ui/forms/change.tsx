@@ -4,7 +4,7 @@
  */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
-import type { Entry, WhatIfAnswer } from '../../wire/ui-views.ts'
+import type { Entry, WhatIfAnswer } from '../../wire/views/ui-views.ts'
 import { fillPath } from '../../wire/api/path.ts'
 import { withRemovals } from './removals.ts'
 import { entryText } from '../entries.ts'

@@ -1,5 +1,5 @@
 /** Warns in a preview about proxies that receive no updates, such as those with a deleted token. They would not apply the previewed change. */
-import type { Entry, WhatIfAnswer } from '../../wire/ui-views.ts'
+import type { Entry, WhatIfAnswer } from '../../wire/views/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Notice } from '../parts/status.tsx'
 import { isSame } from '../text.ts'

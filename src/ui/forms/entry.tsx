@@ -1,6 +1,6 @@
 /** Edits a config entry of any kind as JSON. */
 import { useState } from 'preact/hooks'
-import type { Entry } from '../../wire/ui-views.ts'
+import type { Entry } from '../../wire/views/ui-views.ts'
 import { entryText } from '../entries.ts'
 import { readEntry } from '../live/api.ts'
 import { openLoaded } from '../parts/dialog.tsx'

@@ -3,7 +3,7 @@
  * the whole guest.
  */
 import { useState } from 'preact/hooks'
-import type { GuestCertificate, GuestView } from '../../wire/guests.ts'
+import type { GuestCertificate, GuestView } from '../../wire/sharing/guests.ts'
 import { fillPath } from '../../wire/api/path.ts'
 import type { RequestOf } from '../../wire/api/api.ts'
 import { api, withCas } from '../live/api.ts'

@@ -1,7 +1,7 @@
 /** The forms that import a peer's service for a caller, and withdraw that. The agent computes the change. */
 import { useState } from 'preact/hooks'
-import type { ImportRow } from '../../wire/imports.ts'
-import type { Entry } from '../../wire/ui-views.ts'
+import type { ImportRow } from '../../wire/sharing/imports.ts'
+import type { Entry } from '../../wire/views/ui-views.ts'
 import { api, readEntry } from '../live/api.ts'
 import { finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
 import { Field, ServiceField } from '../parts/fields.tsx'

@@ -1,6 +1,6 @@
 /** Writes and deletes a key of the key-value store, by check-and-set. A write preserves the key's flags and lock. */
 import { useState } from 'preact/hooks'
-import type { KeyView } from '../../wire/ui-views.ts'
+import type { KeyView } from '../../wire/views/ui-views.ts'
 import { fillPath } from '../../wire/api/path.ts'
 import { api, conflict, withCas } from '../live/api.ts'
 import { confirmDelete, finish, Form, openDialog } from '../parts/dialog.tsx'

@@ -1,7 +1,7 @@
 /** The forms for the two steps of a peering: one cluster creates an invitation or a token, and the other one enters it. */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
-import type { InviteResult } from '../../wire/invitation.ts'
+import type { InviteResult } from '../../wire/sharing/invitation.ts'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'

@@ -3,10 +3,10 @@
  * and the preview shows its dry run.
  */
 import { useState } from 'preact/hooks'
-import { withFieldNames } from '../../wire/field-names.ts'
+import { withFieldNames } from '../../wire/views/field-names.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { ShareResult, ShareRow } from '../../wire/shares.ts'
-import type { ServiceRow } from '../../wire/ui-views.ts'
+import type { ShareResult, ShareRow } from '../../wire/sharing/shares.ts'
+import type { ServiceRow } from '../../wire/views/ui-views.ts'
 import { api, readEntry } from '../live/api.ts'
 import { useView } from '../live/views.ts'
 import { finish, Form, openDialog, openLoaded, type Action } from '../parts/dialog.tsx'

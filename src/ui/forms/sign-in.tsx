@@ -1,6 +1,6 @@
 /** Signs in with the secret of an ACL token. The agent checks it before the browser stores it. */
 import { useState } from 'preact/hooks'
-import { signInToken } from '../../wire/ui-views.ts'
+import { signInToken } from '../../wire/views/ui-views.ts'
 import { fillPath } from '../../wire/api/path.ts'
 import { api } from '../live/api.ts'
 import { partition, token } from '../live/state.ts'

@@ -3,7 +3,7 @@
  * local name that matches no call.
  */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { PeerRow } from '../../wire/ui-views.ts'
+import type { PeerRow } from '../../wire/views/ui-views.ts'
 import { isSame, parseName } from '../text.ts'
 
 /**

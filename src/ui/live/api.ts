@@ -1,7 +1,7 @@
 /** One-off requests to the agent, as opposed to live views. All writes use the public API. */
-import { Refusal } from '../../wire/field-names.ts'
-import type { AccessReport } from '../../wire/access-report.ts'
-import { viewsPath, type Entry, type ViewName, type Views } from '../../wire/ui-views.ts'
+import { Refusal } from '../../wire/views/field-names.ts'
+import type { AccessReport } from '../../wire/sharing/access-report.ts'
+import { viewsPath, type Entry, type ViewName, type Views } from '../../wire/views/ui-views.ts'
 import type { Method, RequestPath, RequestOf, ResponseOf } from '../../wire/api/api.ts'
 import { applyUpdate, foreignAnswer, scopeHeaders } from './feed.ts'
 import { agentUrl, presentScope, State, token } from './state.ts'

@@ -2,7 +2,7 @@
  * A feed keeps the views (the named data sets that pages show) of one token and partition up to date with a single blocking query. It runs
  * in the shared worker, or in the tab if the browser has no shared worker.
  */
-import { maxViews, viewsPath, type Row, type ViewError, type ViewsAnswer, type ViewUpdate } from '../../wire/ui-views.ts'
+import { maxViews, viewsPath, type Row, type ViewError, type ViewsAnswer, type ViewUpdate } from '../../wire/views/ui-views.ts'
 
 /** The wait time of the blocking query stays below 60 s, a common timeout of reverse proxies. */
 const waitSeconds = 20

@@ -3,7 +3,7 @@
  * component the current value of a view, and subscribes to it at the hub (hub.ts), which queries the agent.
  */
 import { useLayoutEffect } from 'preact/hooks'
-import type { ViewError, ViewName, Views } from '../../wire/ui-views.ts'
+import type { ViewError, ViewName, Views } from '../../wire/views/ui-views.ts'
 import { applyUpdate, scopeKey, type Loaded } from './feed.ts'
 import { Hub, renewMs, send, type HubMessage } from './hub.ts'
 import { agentUrl, partition, presentScope, State, token, useValue } from './state.ts'

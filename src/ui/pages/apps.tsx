@@ -1,5 +1,5 @@
 /** Lists the apps of `share --app` with their addresses. */
-import type { AppRow } from '../../wire/apps.ts'
+import type { AppRow } from '../../wire/sharing/apps.ts'
 import { addShare, appsPath } from '../forms/share.tsx'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'

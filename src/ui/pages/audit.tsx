@@ -1,5 +1,5 @@
 /** The audit log, newest first. The agent filters it, so older records can be found by their kind and name. */
-import { actorText, changeLines, type AuditRecord } from '../../wire/audit.ts'
+import { actorText, changeLines, type AuditRecord } from '../../wire/views/audit.ts'
 import { useView } from '../live/views.ts'
 import { Form, openDialog } from '../parts/dialog.tsx'
 import { DiffLines } from '../parts/diff-lines.tsx'

@@ -1,5 +1,5 @@
 /** The list of gateways of all kinds, and what one of them serves: listeners with their rules, conditions, and linked services. */
-import type { ConditionRow, GatewayView, LinkRow, ListenerView, RuleRow } from '../../wire/ui-views.ts'
+import type { ConditionRow, GatewayView, LinkRow, ListenerView, RuleRow } from '../../wire/views/ui-views.ts'
 import { editEntry } from '../forms/entry.tsx'
 import { useView } from '../live/views.ts'
 import { Icon } from '../parts/icon.tsx'

@@ -4,7 +4,7 @@
  */
 import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
-import type { GuestCertificate, GuestView } from '../../wire/guests.ts'
+import type { GuestCertificate, GuestView } from '../../wire/sharing/guests.ts'
 import { addCredential, removeCredential, showInstructions } from '../forms/guest.tsx'
 import { api } from '../live/api.ts'
 import type { Loaded } from '../live/feed.ts'

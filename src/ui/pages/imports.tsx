@@ -1,7 +1,7 @@
 /** Shows which local services may call the services of one peer, with the terms (access, limits and expiry) that the peer has sent. */
 import type { Peering } from '../../mesh/peering/peering.ts'
-import type { ImportRow } from '../../wire/imports.ts'
-import { importAddresses, type ImportStatus } from '../../wire/status.ts'
+import type { ImportRow } from '../../wire/sharing/imports.ts'
+import { importAddresses, type ImportStatus } from '../../wire/views/status.ts'
 import { addImport, removeImport } from '../forms/import.tsx'
 import { addPort, portCaller } from '../forms/port.tsx'
 import { useView } from '../live/views.ts'

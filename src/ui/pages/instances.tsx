@@ -1,5 +1,5 @@
 /** The instances of a service or of a node, and the details and checks of one. */
-import type { CheckRow, InstanceRow } from '../../wire/ui-views.ts'
+import type { CheckRow, InstanceRow } from '../../wire/views/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Form, openDialog } from '../parts/dialog.tsx'
 import { Empty, Facts, useIsPartial } from '../parts/page.tsx'

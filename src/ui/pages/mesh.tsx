@@ -1,7 +1,7 @@
 /** The graph of the mesh and its peers. The agent selects the nodes, and dagre places them whenever they or their edges change. */
 import { graphlib, layout } from '@dagrejs/dagre'
 import { useMemo, useRef, useState } from 'preact/hooks'
-import type { MeshNode, MeshView } from '../../wire/ui-views.ts'
+import type { MeshNode, MeshView } from '../../wire/views/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Check } from '../parts/fields.tsx'
 import { Icon } from '../parts/icon.tsx'

@@ -1,6 +1,6 @@
 /** The overview page: the size of the cluster, its partners, current problems and traffic. */
-import { problemCounts } from '../../wire/status.ts'
-import type { HealthView, TrafficView } from '../../wire/ui-views.ts'
+import { problemCounts } from '../../wire/views/status.ts'
+import type { HealthView, TrafficView } from '../../wire/views/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { Icon } from '../parts/icon.tsx'
 import { Card, Empty, Facts, Page, Show } from '../parts/page.tsx'

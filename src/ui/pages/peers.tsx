@@ -1,7 +1,7 @@
 /** The partners of this cluster: whether each is connected, what is shared in both directions, its last call and its problems. */
 import type { Evidence, Freshness } from '../../mesh/peering/freshness.ts'
-import { type ImportStatus, type PartnerStatus, type ShareStatus } from '../../wire/status.ts'
-import type { PeerRow } from '../../wire/ui-views.ts'
+import { type ImportStatus, type PartnerStatus, type ShareStatus } from '../../wire/views/status.ts'
+import type { PeerRow } from '../../wire/views/ui-views.ts'
 import { addCredential } from '../forms/guest.tsx'
 import { enterPeeringToken, invite } from '../forms/peering.tsx'
 import { useView } from '../live/views.ts'

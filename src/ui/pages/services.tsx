@@ -1,7 +1,7 @@
 /** The list of services, local and imported, and the frame of one service's page. */
 import { useMemo } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { ServiceRow } from '../../wire/ui-views.ts'
+import type { ServiceRow } from '../../wire/views/ui-views.ts'
 import { callerOf, partyText } from '../entries.ts'
 import { editEntry } from '../forms/entry.tsx'
 import { editIntention } from '../forms/intention.tsx'

@@ -1,8 +1,8 @@
 /** Lists shares: all of them, those of one service, or those with one peer. */
 import { useEffect, useState } from 'preact/hooks'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { ShareRow } from '../../wire/shares.ts'
-import { shareAccessText } from '../../wire/status.ts'
+import type { ShareRow } from '../../wire/sharing/shares.ts'
+import { shareAccessText } from '../../wire/views/status.ts'
 import { exportsEntry } from '../forms/export.tsx'
 import { editIntention } from '../forms/intention.tsx'
 import { addShare, editShare, isExpired, removeShare, sharesPath } from '../forms/share.tsx'

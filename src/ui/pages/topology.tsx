@@ -4,7 +4,7 @@
  */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import { avoidanceText } from '../../mesh/records/avoidance.ts'
-import type { Neighbour, TopologyView } from '../../wire/ui-views.ts'
+import type { Neighbour, TopologyView } from '../../wire/views/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { useView } from '../live/views.ts'
 import { Graph, type Edge } from '../parts/graph.tsx'

@@ -1,7 +1,7 @@
 /** The modal dialog of a tab, the form inside it, and the toast after a write. The browser traps and restores the focus. */
 import type { ComponentChildren, VNode } from 'preact'
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
-import { withFieldNames, Refusal } from '../../wire/field-names.ts'
+import { withFieldNames, Refusal } from '../../wire/views/field-names.ts'
 import { State, token, useValue } from '../live/state.ts'
 import { messageOf } from '../text.ts'
 import { Icon } from './icon.tsx'

@@ -1,7 +1,7 @@
 /** The frame of a page and of its sections, and placeholders for data that is loading, refused or empty. */
 import type { ComponentChildren } from 'preact'
 import { useLayoutEffect } from 'preact/hooks'
-import type { ListedResource } from '../../wire/ui-views.ts'
+import type { ListedResource } from '../../wire/views/ui-views.ts'
 import { signIn } from '../forms/sign-in.tsx'
 import type { Loaded } from '../live/feed.ts'
 import { useView } from '../live/views.ts'

@@ -1,6 +1,6 @@
 /** The state, the problems and the last call of a partner, from the data of `isthmus status`. */
 import type { Source } from '../entries.ts'
-import { partnerStateOf, partnerStateTexts, type PartnerStatus } from '../../wire/status.ts'
+import { partnerStateOf, partnerStateTexts, type PartnerStatus } from '../../wire/views/status.ts'
 import { useView } from '../live/views.ts'
 import { isSame, label } from '../text.ts'
 import { Card } from './page.tsx'

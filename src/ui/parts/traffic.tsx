@@ -1,6 +1,6 @@
 /** Figures and problems of the agent's traffic summary. The agent decides what is a problem. */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { TrafficView } from '../../wire/ui-views.ts'
+import type { TrafficView } from '../../wire/views/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { href, serviceHref } from '../route.ts'
 import { duration, label, parseName, rate } from '../text.ts'

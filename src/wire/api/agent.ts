@@ -2,8 +2,8 @@
 import * as z from 'zod'
 import type { Wire } from '../../lib/wire-form.ts'
 import type { ServiceDefinition } from '../../mesh/catalog/service.ts'
-import type { AgentProblem } from '../status.ts'
-import type { HostSidecars } from '../host-sidecars.ts'
+import type { AgentProblem } from '../views/status.ts'
+import type { HostSidecars } from '../proxies/host-sidecars.ts'
 import type { InPartition } from './json.ts'
 import type { ServiceJson, CheckJson } from './catalog.ts'
 

@@ -3,7 +3,7 @@ import * as z from 'zod'
 import type { ConfigEntryKind, configEntryKinds } from '../../mesh/config/config-entry.ts'
 import type { Wire } from '../../lib/wire-form.ts'
 import type { ChainAnswer } from '../../mesh/routing/discovery-chain.ts'
-import type { WhatIfAnswer } from '../ui-views.ts'
+import type { WhatIfAnswer } from '../views/ui-views.ts'
 import type { RecordJson, EmptyJson } from './json.ts'
 
 export const WhatIfRequest = z.object({

@@ -4,7 +4,7 @@ import { Permission } from '../../mesh/config/intention-entry.ts'
 import { JwtRequirement } from '../../mesh/config/intention-entry.ts'
 import type { Wire } from '../../lib/wire-form.ts'
 import type { Intention } from '../../mesh/config/intention.ts'
-import type { RotateRequest, RootChange, DropRequest, KeyReplacement } from '../ca-api.ts'
+import type { RotateRequest, RootChange, DropRequest, KeyReplacement } from '../cluster/ca-api.ts'
 import type { Indexes, InPartition } from './json.ts'
 
 /** The body of an intention write. Fields that Consul computes itself, or takes from the config entry, are accepted and ignored. */

@@ -3,8 +3,8 @@ import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { Partition } from '../../mesh/names/partition.ts'
 import type { Wire } from '../../lib/wire-form.ts'
-import type { EvictRequest, Removal, RestoreReport } from '../access-report.ts'
-import type { AuditRecord } from '../audit.ts'
+import type { EvictRequest, Removal, RestoreReport } from '../sharing/access-report.ts'
+import type { AuditRecord } from '../views/audit.ts'
 import type { Indexes, InPartition, QueryMeta } from './json.ts'
 
 export const CreateJoinToken = z.object({

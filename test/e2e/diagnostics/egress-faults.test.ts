@@ -1,6 +1,6 @@
 // A host whose egress proxy is set only for its own processes, and not for the shell of its operator.
 import t from 'tap'
-import { encodeInvitation } from '../../../src/wire/invitation.ts'
+import { encodeInvitation } from '../../../src/wire/sharing/invitation.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { needsLinux } from '../../support/needs.ts'
 import { startConnectProxy, type ConnectProxy } from '../../support/network/connect-proxy.ts'

@@ -1,6 +1,6 @@
 // The operator sees which peer serves the calls, and which target or instance they avoid, with the cause and the next trial.
 import t from 'tap'
-import { viewsPath } from '../../../src/wire/ui-views.ts'
+import { viewsPath } from '../../../src/wire/views/ui-views.ts'
 import { call, until } from '../../support/processes.ts'
 import { startInstancesScene } from '../../support/scenes/instances-scene.ts'
 

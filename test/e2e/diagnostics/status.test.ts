@@ -1,6 +1,6 @@
 // `isthmus status` on both sides of a peering of real processes.
 import t from 'tap'
-import type { Status } from '../../../src/wire/status.ts'
+import type { Status } from '../../../src/wire/views/status.ts'
 import { call, until, type ClusterProcess } from '../../support/processes.ts'
 import { eastName, exchange, startTwoClusters } from '../../support/scenes/two-clusters.ts'
 

@@ -4,10 +4,10 @@ import { createInterface } from 'node:readline'
 import { buffer } from 'node:stream/consumers'
 import t from 'tap'
 import { readArchive } from '../../../src/agent/state/backup/archive-with-key.ts'
-import { internalApi } from '../../../src/wire/internal-api.ts'
+import { internalApi } from '../../../src/wire/proxies/internal-api.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'
 import { dataFormat } from '../../../src/lib/version.ts'
-import { appSettingsHeader, capabilitiesHeader, exposesChecksHeader } from '../../../src/wire/proxy-capabilities.ts'
+import { appSettingsHeader, capabilitiesHeader, exposesChecksHeader } from '../../../src/wire/snapshots/proxy-capabilities.ts'
 
 t.setTimeout(120_000)
 const root = '11111111-2222-4333-8444-555555555555'

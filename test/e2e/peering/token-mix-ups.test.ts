@@ -1,7 +1,7 @@
 // What `peering establish` and `accept` say to a token whose cluster is not that of the name.
 import t, { type Test } from 'tap'
 import { silentLogger, startAgent } from '../../../src/index.ts'
-import type { Status } from '../../../src/wire/status.ts'
+import type { Status } from '../../../src/wire/views/status.ts'
 import { against } from '../../cli/harness.ts'
 import { until } from '../../support/until.ts'
 

@@ -2,7 +2,7 @@
 import { cpSync, mkdirSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { decodeInvitation, encodeInvitation } from '../../../src/wire/invitation.ts'
+import { decodeInvitation, encodeInvitation } from '../../../src/wire/sharing/invitation.ts'
 import { needsLinux } from '../../support/needs.ts'
 import { call, until } from '../../support/processes.ts'
 import { advised } from '../../support/scenes/advised.ts'

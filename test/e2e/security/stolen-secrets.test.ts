@@ -11,8 +11,8 @@ import { IdentityFile, type Identity } from '../../../src/agent/apis/client/link
 import { join, type JoinConfig } from '../../../src/agent/apis/client/link/joining.ts'
 import { systemClock } from '../../../src/lib/clock.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
-import { decodeJoinToken } from '../../../src/wire/join-token.ts'
-import { nodeApi, type NodeSetReply } from '../../../src/wire/node-link.ts'
+import { decodeJoinToken } from '../../../src/wire/cluster/join-token.ts'
+import { nodeApi, type NodeSetReply } from '../../../src/wire/cluster/node-link.ts'
 import { nodeSet, type Runs } from '../../support/scenes/member-scene.ts'
 
 const root = '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a'

@@ -1,6 +1,6 @@
 // With many shares, a sidecar receives only the changed ones. It must apply them to the right caller, and keep the others.
 import t from 'tap'
-import { guestsPath } from '../../../src/wire/guests.ts'
+import { guestsPath } from '../../../src/wire/sharing/guests.ts'
 import { domain, startGuestScene } from '../../support/scenes/guest-scene.ts'
 import { issue } from '../../support/partner-pki.ts'
 

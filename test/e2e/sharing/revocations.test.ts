@@ -2,7 +2,7 @@
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import type { ShareRow } from '../../../src/wire/shares.ts'
+import type { ShareRow } from '../../../src/wire/sharing/shares.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { needsLinux } from '../../support/needs.ts'
 import { cliPath, until } from '../../support/processes.ts'

@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import t from 'tap'
-import type { ShareRow } from '../../../src/wire/shares.ts'
+import type { ShareRow } from '../../../src/wire/sharing/shares.ts'
 import { against, isthmus } from '../../cli/harness.ts'
 import { call, cliPath, until } from '../../support/processes.ts'
 import { eastName, startTwoClusters } from '../../support/scenes/two-clusters.ts'

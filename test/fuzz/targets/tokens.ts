@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict'
 import { parseToken } from '../../../src/mesh/authorization/jwt.ts'
 import { decodeToken, encodeToken, isCutShort } from '../../../src/mesh/peering/peering-token.ts'
-import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/join-token.ts'
+import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/cluster/join-token.ts'
 import { Mint } from '../../support/mint.ts'
 import { unlessRejected } from '../input.ts'
 
-export const covers = ['mesh/peering/peering-token.ts', 'wire/join-token.ts']
+export const covers = ['mesh/peering/peering-token.ts', 'wire/cluster/join-token.ts']
 
 export async function seeds(): Promise<Buffer[]> {
   const id = '11111111-2222-3333-4444-555555555555'

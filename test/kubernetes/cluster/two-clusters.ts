@@ -1,7 +1,7 @@
 // A second Kubernetes, north, runs inside the first and is joined to it by a veth. The two peer through their mesh gateways, by resources alone.
 import { join } from 'node:path'
 import t from 'tap'
-import { encodeInvitation } from '../../../src/wire/invitation.ts'
+import { encodeInvitation } from '../../../src/wire/sharing/invitation.ts'
 import { account, apply, chart, image, isthmus, listOf, namespace, pod, resource, responds, sh, startPod, wait, workDir } from './node.ts'
 
 const lab = `KUBE_DIR=${join(workDir, 'north')} KUBE_NUMBER=1 "$CHECKOUT/test/kubernetes/cluster/kube.sh"`

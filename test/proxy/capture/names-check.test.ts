@@ -4,7 +4,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { NamesWatch } from '../../../src/proxy/capture/names-watch.ts'
-import { type NamesFault, probe } from '../../../src/wire/host-names.ts'
+import { type NamesFault, probe } from '../../../src/wire/dns/host-names.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 

@@ -5,7 +5,7 @@ import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import type { Resource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { smallSnapshotResources, ProxyCache } from '../../../src/proxy/control/cache.ts'
-import { decodeResource } from '../../../src/wire/snapshot-reader.ts'
+import { decodeResource } from '../../../src/wire/snapshots/snapshot-reader.ts'
 import { endpointAt, sidecarSelf } from '../../support/scenes/proxy-scene.ts'
 
 function saved(t: Test) {

@@ -9,7 +9,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { encode } from '../../../src/lib/shape.ts'
 import { Leaf } from '../../../src/proxy/control/leaf.ts'
 import type { ProxyIdentity } from '../../../src/proxy/identity/tls.ts'
-import { SignResponse } from '../../../src/wire/internal-api.ts'
+import { SignResponse } from '../../../src/wire/proxies/internal-api.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { eventually } from '../../support/until.ts'
 

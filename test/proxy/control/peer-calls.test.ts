@@ -4,7 +4,7 @@ import type { Plan } from '../../../src/mesh/plan/plan.ts'
 import { PeerCalls } from '../../../src/proxy/control/peer-calls.ts'
 import { takeSample } from '../../../src/proxy/control/traffic-sample.ts'
 import { ProxyMetrics } from '../../../src/proxy/telemetry/metrics.ts'
-import type { PeerCall } from '../../../src/wire/observed.ts'
+import type { PeerCall } from '../../../src/wire/proxies/observed.ts'
 
 t.test('reports follow the counters', async t => {
   const metrics = new ProxyMetrics('sidecar')

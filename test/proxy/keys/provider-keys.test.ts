@@ -10,7 +10,7 @@ import { createLogger, parseLogLine, type LogLine } from '../../../src/lib/log.t
 import type { JwtProviderResource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { ProviderKeys } from '../../../src/proxy/keys/provider-keys.ts'
 import { maxKeySetBytes } from '../../../src/proxy/keys/read-key-set.ts'
-import { JwtVerifier } from '../../../src/wire/jwt-verifier.ts'
+import { JwtVerifier } from '../../../src/wire/jwt/jwt-verifier.ts'
 import { FakeClock } from '../../support/fake-clock.ts'
 import { keySet, providerWith, signingKey, startKeyServer, type KeyServer, type SigningKey } from '../../support/key-server.ts'
 import { Mint } from '../../support/mint.ts'

@@ -11,7 +11,7 @@ import { systemClock, type Clock } from '../../../src/lib/clock.ts'
 import { HealthCheck } from '../../../src/mesh/catalog/check.ts'
 import { Node } from '../../../src/mesh/catalog/node.ts'
 import { NodeService } from '../../../src/mesh/catalog/service.ts'
-import { NodeSet } from '../../../src/wire/node-link.ts'
+import { NodeSet } from '../../../src/wire/cluster/node-link.ts'
 import { catalogScene } from './catalog-scene.ts'
 
 export interface MemberScene {

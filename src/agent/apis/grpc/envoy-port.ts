@@ -3,7 +3,7 @@
  * port of a client agent.
  */
 import { createServer, type Server as TcpServer } from 'node:net'
-import { peerStreamService } from '../../../wire/peer-stream.ts'
+import { peerStreamService } from '../../../wire/peering/peer-stream.ts'
 import { GrpcPort, listen, type EnvoyCertificates, type PeerHandlers, type ServeEnvoy } from './port.ts'
 
 export interface EnvoyPortOptions {

@@ -22,7 +22,7 @@ import { ExpiringIntentions } from '../../../proxy/control/expiring-intentions.t
 import { SnapshotClient } from '../../../proxy/control/snapshot-client.ts'
 import type { Versioned } from '../../../wire/envoy/discovery.ts'
 import { bytesOf, readJson } from '../../../wire/envoy/messages.ts'
-import { parseKeySet } from '../../../wire/jwt-verifier.ts'
+import { parseKeySet } from '../../../wire/jwt/jwt-verifier.ts'
 import type { Resources } from './exchange.ts'
 import { Keyring } from './keyring.ts'
 import { RefusedSettings } from './refused-settings.ts'

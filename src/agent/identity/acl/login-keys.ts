@@ -4,8 +4,8 @@ import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { remoteKeysOf } from '../../../mesh/config/key-source.ts'
 import type { Token } from '../../../mesh/authorization/jwt.ts'
-import { KeyRefresher, type KeyFailure } from '../../../wire/key-refresher.ts'
-import { isSignedBy, type Key } from '../../../wire/jwt-verifier.ts'
+import { KeyRefresher, type KeyFailure } from '../../../wire/jwt/key-refresher.ts'
+import { isSignedBy, type Key } from '../../../wire/jwt/jwt-verifier.ts'
 
 export interface LoginContext {
   clock: Clock

@@ -5,7 +5,7 @@
 import { randomUUID } from 'node:crypto'
 import { refineActor } from '../../state/lib/actor.ts'
 import { redacted } from '../../state/audit/redact.ts'
-import type { KeyFailure } from '../../../wire/key-refresher.ts'
+import type { KeyFailure } from '../../../wire/jwt/key-refresher.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { formatDuration } from '../../../lib/duration.ts'
 import { MeshError } from '../../../lib/errors.ts'

@@ -1,7 +1,7 @@
 /** Parses the body of a client agent's call, which is JSON of a given schema. */
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
-import { JoinRequest, partitionLinkVersion } from '../../../wire/node-link.ts'
+import { JoinRequest, partitionLinkVersion } from '../../../wire/cluster/node-link.ts'
 
 const Version = z.object({ linkVersion: z.number() })
 

@@ -16,7 +16,7 @@ import {
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import { trustIntermediates, trustOnly } from '../../../lib/tls/tls-trust.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
-import { nodeProtocol } from '../../../wire/node-link.ts'
+import { nodeProtocol } from '../../../wire/cluster/node-link.ts'
 import type { CertificateAuthority } from '../../identity/ca/authority.ts'
 import { keepCertificateFresh, type ServerCertificate } from '../../identity/ca/fresh-certificate.ts'
 import { OpenSockets } from '../../state/lib/open-sockets.ts'

@@ -8,7 +8,7 @@ import type { Clock } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { progressProbe } from '../../../lib/node-internals/socket-progress.ts'
 import { peerLeaf } from '../../../lib/tls/peer-leaf.ts'
-import { agentProcess, nodeApi } from '../../../wire/node-link.ts'
+import { agentProcess, nodeApi } from '../../../wire/cluster/node-link.ts'
 import { answers, DuplicateAgents } from './duplicate-agents.ts'
 import { IdleTimeout } from './idle-timeout.ts'
 import {

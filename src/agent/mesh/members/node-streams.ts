@@ -10,7 +10,7 @@ import { logInternalError } from '../../../lib/internal-error.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { Origin } from '../../../lib/net/origin.ts'
 import { readLimited } from '../../../lib/net/read-limited.ts'
-import { exportedBytes } from '../../../wire/join-proofs.ts'
+import { exportedBytes } from '../../../wire/cluster/join-proofs.ts'
 import {
   Generations,
   type Greeting,
@@ -20,7 +20,7 @@ import {
   type JoinReply,
   type JoinRequest,
   type ServerProof,
-} from '../../../wire/node-link.ts'
+} from '../../../wire/cluster/node-link.ts'
 import { Tunnel } from '../../state/lib/tunnel.ts'
 import { asJson, joinRequestOf, parsed } from './call-body.ts'
 import type { JoinedNode } from './joined-node.ts'

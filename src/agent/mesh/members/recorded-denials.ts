@@ -2,7 +2,7 @@
  * The format in which servers exchange their ACL denials, including requests that the mode `report` let pass. Each server records only the
  * requests that reach it.
  */
-import type { RecordedDenials } from '../../../wire/server-link.ts'
+import type { RecordedDenials } from '../../../wire/cluster/server-link.ts'
 import type { Denials } from '../../identity/acl/denials.ts'
 
 export type Denied = RecordedDenials['denials'][number]

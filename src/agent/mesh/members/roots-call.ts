@@ -4,7 +4,7 @@
  */
 import { pause } from '../../../lib/time/abort.ts'
 import type { Clock } from '../../../lib/clock.ts'
-import { KnownRoots, rootsDigest, rootsWaitMs } from '../../../wire/node-link.ts'
+import { KnownRoots, rootsDigest, rootsWaitMs } from '../../../wire/cluster/node-link.ts'
 import type { CertificateAuthority } from '../../identity/ca/authority.ts'
 import { asJson, parsed } from './call-body.ts'
 import type { NodeCall } from './joined-node.ts'

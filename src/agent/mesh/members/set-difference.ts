@@ -9,7 +9,7 @@ import { isGranted, refusalOf, type Permission } from '../../../mesh/acl/permiss
 import { checkPermissions, servicePermissions } from '../../../mesh/acl/service-permissions.ts'
 import type { HealthCheck } from '../../../mesh/catalog/check.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
-import type { NodeSet, NodeSetReply } from '../../../wire/node-link.ts'
+import type { NodeSet, NodeSetReply } from '../../../wire/cluster/node-link.ts'
 import type { Resolver } from '../../identity/acl/resolver.ts'
 import type { Catalog, RegisterRequest } from '../../state/catalog/catalog.ts'
 import { livenessCheck, livenessId } from '../../state/catalog/liveness-check.ts'

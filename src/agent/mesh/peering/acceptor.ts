@@ -14,8 +14,8 @@ import {
   type ReplicationMessage_Open,
 } from '../../../wire/gen/peerstream.ts'
 import { PeeringServerAddresses } from '../../../wire/gen/peering.ts'
-import { generationsOf, isMarked, termOf, extensionsOf, peerVersionOf } from '../../../wire/freshness.ts'
-import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert, refusalTrailer } from '../../../wire/peer-stream.ts'
+import { generationsOf, isMarked, termOf, extensionsOf, peerVersionOf } from '../../../wire/peering/freshness.ts'
+import { formatNonce, grpcCodes, resourceIds, terminated, typeUrls, upsert, refusalTrailer } from '../../../wire/peering/peer-stream.ts'
 import type { SessionMonitor } from '../../state/lib/session-monitor.ts'
 import { actingAs, refineActor } from '../../state/lib/actor.ts'
 import { addressOfCall, monitorOfCall } from './grpc-sessions.ts'
@@ -25,7 +25,7 @@ import type { PeeringRecords } from './records.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { authorize, exchange, newSecret } from './secrets.ts'
 import type { Status } from './session-state.ts'
-import { replacedAdvice } from '../../../wire/replaced-server.ts'
+import { replacedAdvice } from '../../../wire/cluster/replaced-server.ts'
 
 export type StreamCall = ServerDuplexStream<ReplicationMessage, ReplicationMessage>
 

@@ -6,8 +6,8 @@
  * as repairs.
  */
 import { freshnessLimits, type Confirmed, type Evidence } from '../../../mesh/peering/freshness.ts'
-import { buckets, checksumBytes } from '../../../wire/freshness.ts'
-import { typeUrls } from '../../../wire/peer-stream.ts'
+import { buckets, checksumBytes } from '../../../wire/peering/freshness.ts'
+import { typeUrls } from '../../../wire/peering/peer-stream.ts'
 import type { Item } from './import-queue.ts'
 import {
   applyList,

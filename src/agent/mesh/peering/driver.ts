@@ -8,8 +8,8 @@ import { logInternalError } from '../../../lib/internal-error.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { TokenBucket } from '../../../lib/time/token-bucket.ts'
 import type { ReplicationMessage } from '../../../wire/gen/peerstream.ts'
-import { extensionsOf, readHeartbeat, type Extensions } from '../../../wire/freshness.ts'
-import { grpcCodes } from '../../../wire/peer-stream.ts'
+import { extensionsOf, readHeartbeat, type Extensions } from '../../../wire/peering/freshness.ts'
+import { grpcCodes } from '../../../wire/peering/peer-stream.ts'
 import type { Changed, Tables } from '../../state/catalog/tables/tables.ts'
 import type { SessionMonitor } from '../../state/lib/session-monitor.ts'
 import type { Term } from '../../state/store/leader-election.ts'
@@ -34,7 +34,7 @@ export interface Link {
 
 /** Receives the events of a stream. */
 export interface StreamHandler {
-  /** `marked` is true if the accepted Open announced digest support (wire/freshness.ts). `extensions` has what else it asked for. */
+  /** `marked` is true if the accepted Open announced digest support (wire/peering/freshness.ts). `extensions` has what else it asked for. */
   open(marked?: boolean, extensions?: Extensions): void
   receive(message: ReplicationMessage): void
   ended(error: Status | undefined): void

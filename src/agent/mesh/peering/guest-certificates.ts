@@ -9,7 +9,7 @@ import { isIssuedBy } from '../../../lib/tls/certificate-chain.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { guestLimits, isUriName, type Guest, type GuestCaller } from '../../../mesh/peering/guest.ts'
-import type { GuestCertificate } from '../../../wire/guests.ts'
+import type { GuestCertificate } from '../../../wire/sharing/guests.ts'
 import { keyOf } from '../../../lib/tls/certificate-key.ts'
 
 const clientAuth = '1.3.6.1.5.5.7.3.2'

@@ -3,7 +3,7 @@
  * the peer. Each peer has limits on what it may store. The peer's trust domain and partition are pinned by its first trust bundle, and can
  * be neither this cluster's nor another peer's.
  */
-import { grpcCodes } from '../../../wire/peer-stream.ts'
+import { grpcCodes } from '../../../wire/peering/peer-stream.ts'
 import type { StoreError } from './session-state.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'

@@ -5,7 +5,7 @@
 import { aggregateStatus, type HealthCheck } from '../../../mesh/catalog/check.ts'
 import { isTypical, type CheckServiceNode, type ServiceAddress } from '../../../mesh/catalog/service.ts'
 import * as wire from '../../../wire/gen/service.ts'
-import { keyedInstancesOf } from '../../../wire/peer-instances.ts'
+import { keyedInstancesOf } from '../../../wire/peering/peer-instances.ts'
 import { exportedChecks, exportedOutput } from '../../state/catalog/liveness-check.ts'
 
 export type Read<T> = { ok: true; value: T } | { ok: false; message: string }

@@ -3,9 +3,9 @@
  * a resource that changes while the stream is full is sent once, in its latest state. Identical content is not sent twice on a stream.
  */
 import { sidecarSuffix } from '../../../mesh/names/service-name.ts'
-import { formatNonce, isTypeUrl, messageLimits, resourceIds, typeUrls, upsert, type TypeUrl } from '../../../wire/peer-stream.ts'
+import { formatNonce, isTypeUrl, messageLimits, resourceIds, typeUrls, upsert, type TypeUrl } from '../../../wire/peering/peer-stream.ts'
 import type { ReplicationMessage } from '../../../wire/gen/peerstream.ts'
-import { serviceBuckets, buckets } from '../../../wire/freshness.ts'
+import { serviceBuckets, buckets } from '../../../wire/peering/freshness.ts'
 import { applyList, idsIn, keptBy, newResourceDigest, recordHash, bucketOf, type ResourceDigest } from './resource-digest.ts'
 
 /** An encoded resource. */

@@ -4,7 +4,7 @@
  */
 import type { CopyReport } from '../../../mesh/peering/peering-health.ts'
 import type { TrustBundle } from '../../../mesh/peering/peering.ts'
-import { keyIdsOfBundle } from '../../../wire/peer-keys.ts'
+import { keyIdsOfBundle } from '../../../wire/peering/peer-keys.ts'
 import { putRecord } from '../../state/catalog/commit.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { Store } from '../../state/store/store.ts'

@@ -21,7 +21,7 @@ import type { DialerSecrets } from './secrets.ts'
 import type { Identity } from './session-state.ts'
 import type { PeerTransport, Target } from './transport.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/names/partition-name.ts'
-import { generationsOf, peerVersionOf } from '../../../wire/freshness.ts'
+import { generationsOf, peerVersionOf } from '../../../wire/peering/freshness.ts'
 import type { ReplicationMessage } from '../../../wire/gen/peerstream.ts'
 
 export interface PeerStreamsOptions extends PeeringServersOptions {

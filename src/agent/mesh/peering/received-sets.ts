@@ -3,7 +3,7 @@
  * stay the same objects. The result equals that of decoding the whole message.
  */
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
-import { decodeBounded } from '../../../wire/bounded-reader.ts'
+import { decodeBounded } from '../../../wire/grpc/bounded-reader.ts'
 import { ExportedService } from '../../../wire/gen/peerstream.ts'
 import { foldId } from './resource-digest.ts'
 import { fromWire, type Read } from './instance-codec.ts'

@@ -4,9 +4,9 @@
  * buckets are hashed again.
  */
 import { createHash } from 'node:crypto'
-import { serviceBuckets, bucketBytes, bucketCount, buckets, checksumBytes } from '../../../wire/freshness.ts'
+import { serviceBuckets, bucketBytes, bucketCount, buckets, checksumBytes } from '../../../wire/peering/freshness.ts'
 import { sidecarSuffix } from '../../../mesh/names/service-name.ts'
-import { typeUrls } from '../../../wire/peer-stream.ts'
+import { typeUrls } from '../../../wire/peering/peer-stream.ts'
 
 export interface ResourceHash {
   /** The resource id, in the spelling in which it was sent. */

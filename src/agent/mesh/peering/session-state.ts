@@ -8,7 +8,7 @@ import { newDigestCheck, type DigestCheck } from './digest-check.ts'
 import { newImportQueue, type Change, type ImportQueue } from './import-queue.ts'
 import { newOutbox, type ExportedResources, type Outbox, type Oversized } from './outbox.ts'
 import { newDigestReply, nextReadMs, type DigestReply } from './digest-reply.ts'
-import type { Generations } from '../../../wire/freshness.ts'
+import type { Generations } from '../../../wire/peering/freshness.ts'
 
 export type Role = 'acceptor' | 'dialer'
 

@@ -12,8 +12,8 @@ import {
   readHeartbeat,
   resendHeartbeat,
   withGenerations,
-} from '../../../wire/freshness.ts'
-import { grpcCodes, heartbeat, resourceIds, subscription, terminated, typeUrls } from '../../../wire/peer-stream.ts'
+} from '../../../wire/peering/freshness.ts'
+import { grpcCodes, heartbeat, resourceIds, subscription, terminated, typeUrls } from '../../../wire/peering/peer-stream.ts'
 import { audited, begin, compare, idle, nextDigestRequest, overFull, settled, taken } from './digest-check.ts'
 import { clip, enqueue, excess, finish, importQueueSize, isFull, judge, rejection, startNext } from './import-queue.ts'
 import { digestOf, checksumOf } from './resource-digest.ts'

@@ -2,7 +2,7 @@
 import { listed } from '../../../lib/text/listed.ts'
 import type { BundleRefusal, StreamRefusal } from '../../../mesh/peering/peering-health.ts'
 import type { Peering, PeeringFreshness } from '../../../mesh/peering/peering.ts'
-import { messageLimits, grpcCodes } from '../../../wire/peer-stream.ts'
+import { messageLimits, grpcCodes } from '../../../wire/peering/peer-stream.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { SessionStatus, Status } from './session-state.ts'
 

@@ -12,7 +12,7 @@ import { derivedHostMeta, hostHeaderMeta, hostHeaderOf } from '../../../mesh/mat
 import { isSameName, sidecarId } from '../../../mesh/names/service-name.ts'
 import { consumersIn } from '../../../mesh/routing/exported.ts'
 import type { PeerCaller, ShareEntries, ShareEntry, ShareTerms } from '../../../mesh/sharing/shares.ts'
-import type { AppRow } from '../../../wire/apps.ts'
+import type { AppRow } from '../../../wire/sharing/apps.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/config-entries.ts'
 import { managedSidecars, putPending } from '../../state/catalog/pending-changes.ts'

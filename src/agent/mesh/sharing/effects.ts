@@ -26,7 +26,7 @@ import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
 import { isExportedToPartition, isExportedToPeer, namesExportedTo } from '../../../mesh/routing/exported.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
-import { AccessReport } from '../../../wire/access-report.ts'
+import { AccessReport } from '../../../wire/sharing/access-report.ts'
 import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 
 export interface Effects extends AccessChanges {

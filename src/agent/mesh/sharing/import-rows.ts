@@ -16,7 +16,7 @@ import { coversService, hostsOfService } from '../../../mesh/names/imported-host
 import { nameKey, sidecarSuffix } from '../../../mesh/names/service-name.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 import { type KnownTerms, requestsText, shareOf } from '../../../mesh/sharing/terms.ts'
-import type { ImportRow } from '../../../wire/imports.ts'
+import type { ImportRow } from '../../../wire/sharing/imports.ts'
 import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 

@@ -33,7 +33,7 @@ import {
   withImport,
   withOrigins,
 } from '../../../mesh/sharing/import-items.ts'
-import { isShared } from '../../../wire/imports.ts'
+import { isShared } from '../../../wire/sharing/imports.ts'
 import type { ConfigEntries } from '../../state/catalog/entries/config-entries.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { importRowsOf } from './import-rows.ts'

@@ -21,7 +21,7 @@ import { isOfCommand, kubectlName, resourcesOfItem } from '../../../mesh/sharing
 import { type ShareState, expiryOf, hasExpired, isRevocation, wasDenied } from '../../../mesh/sharing/share-state.ts'
 import { grantsAccess, hasExpiredEarly, renewalAdvice, requestTermsOf, sharedMembers } from '../../../mesh/sharing/shares.ts'
 import { type Suspension, resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
-import type { ShareRow } from '../../../wire/shares.ts'
+import type { ShareRow } from '../../../wire/sharing/shares.ts'
 import { groupOf } from '../../../mesh/sharing/group-expansion.ts'
 
 type Visible = Pick<Tables, 'configEntry' | 'configEntries'>

@@ -15,7 +15,7 @@ import {
   grantsAccess,
   isCaller,
 } from '../../../mesh/sharing/shares.ts'
-import type { ShareRequest } from '../../../wire/shares.ts'
+import type { ShareRequest } from '../../../wire/sharing/shares.ts'
 import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/config-entries.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { refineActor } from '../../state/lib/actor.ts'

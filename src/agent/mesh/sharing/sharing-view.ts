@@ -3,7 +3,7 @@ import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-acces
 import type { NoteContext } from '../../../mesh/access/route-notes.ts'
 import { isExportedToPeer, terminatesTls, hasConsumer } from '../../../mesh/routing/exported.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
-import type { ProxyStream, ConcernedProxies } from '../../../wire/server-link.ts'
+import type { ProxyStream, ConcernedProxies } from '../../../wire/cluster/server-link.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 

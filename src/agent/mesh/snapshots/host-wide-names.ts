@@ -12,7 +12,7 @@ import { coversService } from '../../../mesh/names/imported-hosts.ts'
 import { isHostLabel } from '../../../mesh/names/partner-sites.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { names, type NameResource, type Self } from '../../../mesh/snapshot/snapshot.ts'
-import { hostNameLimits } from '../../../wire/host-names.ts'
+import { hostNameLimits } from '../../../wire/dns/host-names.ts'
 import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 

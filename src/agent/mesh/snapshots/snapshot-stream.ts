@@ -14,9 +14,9 @@ import {
   type SyncMarker,
   type UpstreamName,
 } from '../../../mesh/snapshot/snapshot.ts'
-import { nextHeartbeatMs } from '../../../wire/internal-api.ts'
-import { applyNameChange, type NameChange } from '../../../wire/name-subscriptions.ts'
-import { snapshotDigest } from '../../../wire/snapshot-digest.ts'
+import { nextHeartbeatMs } from '../../../wire/proxies/internal-api.ts'
+import { applyNameChange, type NameChange } from '../../../wire/snapshots/name-subscriptions.ts'
+import { snapshotDigest } from '../../../wire/snapshots/snapshot-digest.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Changed, Reading, Subscription } from '../../state/catalog/tables/topics.ts'
 import type { Amendment } from './snapshot-builder.ts'

@@ -26,7 +26,7 @@ import { noAppCheck, type ServiceName } from '../../../mesh/explain/why-report.t
 import type { ImportedFacts } from '../../../mesh/explain/why-target.ts'
 import type { CallerFacts, PartitionFacts, PeerFacts, WhyScene } from '../../../mesh/explain/why-scene.ts'
 import type { Question } from '../../../mesh/explain/why.ts'
-import { JwtVerifier } from '../../../wire/jwt-verifier.ts'
+import { JwtVerifier } from '../../../wire/jwt/jwt-verifier.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
 import { isTerminating, linkOf } from '../../state/catalog/entries/linked-services.ts'
 import { isDownAtPeer } from '../../state/catalog/imports/down-at-peer.ts'

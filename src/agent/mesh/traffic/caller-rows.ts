@@ -1,6 +1,6 @@
 /** Adds up the usage that the processes of a service report, by caller. */
 import type { CallerTraffic, History, UsageRates } from '../../../mesh/records/traffic-summary.ts'
-import { busiestCallers, historyLimits, type CallerCounts, type TrafficReport } from '../../../wire/traffic-report.ts'
+import { busiestCallers, historyLimits, type CallerCounts, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 import { RateSum, rounded } from './rate-sum.ts'
 
 export interface ReportedUsage {

@@ -6,9 +6,9 @@
 import { randomUUID } from 'node:crypto'
 import { clientOnlyService } from '../../../mesh/catalog/client-only.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
-import { staleCacheSuffix } from '../../../wire/internal-api.ts'
-import type { ConcernedProxies, ProxyStream } from '../../../wire/server-link.ts'
-import type { RefusedProxy } from '../../../wire/traffic-report.ts'
+import { staleCacheSuffix } from '../../../wire/proxies/internal-api.ts'
+import type { ConcernedProxies, ProxyStream } from '../../../wire/cluster/server-link.ts'
+import type { RefusedProxy } from '../../../wire/proxies/traffic-report.ts'
 
 export const confirmationLimits = {
   /**

@@ -1,8 +1,8 @@
-/** Puts questions to the proxies that have a snapshot stream from this server (wire/proxy-queries.ts). */
+/** Puts questions to the proxies that have a snapshot stream from this server (wire/proxies/proxy-queries.ts). */
 import { randomUUID } from 'node:crypto'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import type { ProxyQuery } from '../../../wire/proxy-queries.ts'
-import { RefusedProxy } from '../../../wire/traffic-report.ts'
+import type { ProxyQuery } from '../../../wire/proxies/proxy-queries.ts'
+import { RefusedProxy } from '../../../wire/proxies/traffic-report.ts'
 
 export interface AskableProxy extends RefusedProxy {
   pending: Map<string, ProxyQuery>

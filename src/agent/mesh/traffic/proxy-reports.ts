@@ -5,9 +5,9 @@
 import { randomUUID } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
 import type { Clock, Timer } from '../../../lib/clock.ts'
-import { snapshotHeartbeatMs } from '../../../wire/internal-api.ts'
-import type { HeardProxies, TrafficAsk, TrafficReport } from '../../../wire/traffic-report.ts'
-import { ownCapabilities, type Capabilities, type Capability } from '../../../wire/proxy-capabilities.ts'
+import { snapshotHeartbeatMs } from '../../../wire/proxies/internal-api.ts'
+import type { HeardProxies, TrafficAsk, TrafficReport } from '../../../wire/proxies/traffic-report.ts'
+import { ownCapabilities, type Capabilities, type Capability } from '../../../wire/snapshots/proxy-capabilities.ts'
 
 export const keptReportLimits = {
   watchMs: 30_000,

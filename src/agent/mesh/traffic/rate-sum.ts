@@ -4,7 +4,7 @@
  */
 import { type FailureMark, markOf } from '../../../mesh/records/failure-marks.ts'
 import type { Rates } from '../../../mesh/records/traffic-summary.ts'
-import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/traffic-report.ts'
+import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const
 

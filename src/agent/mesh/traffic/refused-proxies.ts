@@ -5,7 +5,7 @@
 import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../../lib/clock.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
-import { proxyKey, type RefusedProxy } from '../../../wire/traffic-report.ts'
+import { proxyKey, type RefusedProxy } from '../../../wire/proxies/traffic-report.ts'
 import { isProxy, proxyNames } from './registered-proxies.ts'
 
 /** A refused proxy retries at least every 10 s, and an agent reports its services once a minute. */

@@ -9,7 +9,7 @@ import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { tapLimits, type Tap, type TapLine } from '../../../mesh/records/tap.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { serverApi, type OpenTaps } from '../../../wire/server-link.ts'
+import { serverApi, type OpenTaps } from '../../../wire/cluster/server-link.ts'
 import type { Servers } from '../../nodes/servers/servers.ts'
 
 export interface TapsOptions {

@@ -1,6 +1,6 @@
 /** Adds up what the proxies of a service report about the targets of one upstream. */
 import { shown } from '../../../mesh/names/service-name.ts'
-import type { AvoidedTarget, Target, TrafficReport, UpstreamCounts } from '../../../wire/traffic-report.ts'
+import type { AvoidedTarget, Target, TrafficReport, UpstreamCounts } from '../../../wire/proxies/traffic-report.ts'
 import { RateSum } from './rate-sum.ts'
 
 export class TargetSum {

@@ -26,7 +26,7 @@ import {
   type HeardProxies,
   type RefusedProxy,
   type TrafficReport,
-} from '../../../wire/traffic-report.ts'
+} from '../../../wire/proxies/traffic-report.ts'
 import { isProxyNode, livenessId } from '../../state/catalog/liveness-check.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { callerRows, historySum, usageRates, type ReportedUsage } from './caller-rows.ts'

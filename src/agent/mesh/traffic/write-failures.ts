@@ -4,7 +4,7 @@
  */
 import type { Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
-import { trafficWindowMs } from '../../../wire/traffic-report.ts'
+import { trafficWindowMs } from '../../../wire/proxies/traffic-report.ts'
 
 export class WriteFailures {
   readonly #clock: Clock

@@ -5,7 +5,7 @@ import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { type Applied, type AppliedEntry, listsItem, peerOf } from '../../../mesh/records/applied-files.ts'
 import { type History, type ReportedEvent, afterEvent, emptyHistory, isBarred, isReleased } from '../../../mesh/records/history.ts'
 import type { OpenItems } from '../../../mesh/records/open-items.ts'
-import type { Listing } from '../../../wire/apply.ts'
+import type { Listing } from '../../../wire/sharing/apply.ts'
 import { type ListedItems, listedItems } from './listed-items.ts'
 import type { Action, Step } from './steps.ts'
 

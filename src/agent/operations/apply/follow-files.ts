@@ -2,7 +2,7 @@
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { type ListedFile, historyPath } from '../../../wire/apply.ts'
+import { type ListedFile, historyPath } from '../../../wire/sharing/apply.ts'
 import { systemClock } from '../../../lib/clock.ts'
 import { PeriodicTask } from '../../state/lib/periodic-task.ts'
 import { applyFiles } from './apply-files.ts'

@@ -10,7 +10,7 @@ import { ownRequest } from '../../../lib/dial/http-agent.ts'
 import { MeshError, readErrorHeaders, refusalCodes } from '../../../lib/errors.ts'
 import type { Origin } from '../../../lib/net/origin.ts'
 import { socketPair } from '../../../lib/net/socket-pair.ts'
-import { type Claims, claimHeaders } from '../../../wire/audit.ts'
+import { type Claims, claimHeaders } from '../../../wire/views/audit.ts'
 import type { Method, RequestPath, RequestOf, ResponseOf } from '../../../wire/api/api.ts'
 
 /** `claims` tell which file causes the request. Throws a `MeshError` for an error status, with the code `unavailable` unless it is a refusal. */

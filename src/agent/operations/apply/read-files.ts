@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { messageOf } from '../../../lib/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
-import type { ListedFile, Listing } from '../../../wire/apply.ts'
+import type { ListedFile, Listing } from '../../../wire/sharing/apply.ts'
 import { parseAccessFile } from './access-file.ts'
 import { findSkipped } from './skipped-files.ts'
 

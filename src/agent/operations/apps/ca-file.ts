@@ -2,7 +2,7 @@
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { maxCaBytes } from '../../../wire/apps.ts'
+import { maxCaBytes } from '../../../wire/sharing/apps.ts'
 
 export function certificatesOfFile(name: string, bytes: Buffer): string {
   const isDer = bytes[0] === 0x30 && bytes[1]! > 0x80

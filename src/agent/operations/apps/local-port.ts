@@ -11,7 +11,7 @@ import { Upstream } from '../../../mesh/catalog/service.ts'
 import { allowedOriginsKey, autoPorts, bothLoopbacksKey, holdPortKey, hostService } from '../../../mesh/catalog/single-host.ts'
 import { validOrigin } from '../../../mesh/match/allowed-origin.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
-import type { PortRequest } from '../../../wire/apps.ts'
+import type { PortRequest } from '../../../wire/sharing/apps.ts'
 import type { ManagedServices } from './managed-services.ts'
 
 const refusal = (text: AdviceText) => new MeshError('bad-request', text)

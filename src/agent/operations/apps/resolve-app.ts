@@ -17,7 +17,7 @@ import { hostSource, unusableSourceAddress, sourceAddressOf } from '../../../mes
 import { metricsSettings } from '../../../mesh/config/metrics-settings.ts'
 import { httpProxyPortKey, portOf } from '../../../mesh/config/proxy-settings.ts'
 import { peerNamePattern, sidecarSuffix } from '../../../mesh/names/service-name.ts'
-import type { AppRequest } from '../../../wire/apps.ts'
+import type { AppRequest } from '../../../wire/sharing/apps.ts'
 
 const refusal = (text: string) => new MeshError('bad-request', text)
 

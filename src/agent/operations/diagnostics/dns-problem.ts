@@ -3,7 +3,7 @@ import { adviceFields, advised, isthmus } from '../../../lib/text/advice.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclSettings } from '../../../mesh/acl/settings.ts'
-import type { AgentProblem } from '../../../wire/status.ts'
+import type { AgentProblem } from '../../../wire/views/status.ts'
 
 const setToken = advised`${isthmus`acl token create --templated-policy builtin/dns`} | ${isthmus`acl set-agent-token dns -`}`
 

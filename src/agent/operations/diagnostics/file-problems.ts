@@ -24,7 +24,7 @@ import {
   recordedCallers,
   shareHistory,
 } from '../../../mesh/records/open-items.ts'
-import { skippedWarning } from '../../../wire/apply.ts'
+import { skippedWarning } from '../../../wire/sharing/apply.ts'
 import { openItems } from '../../mesh/sharing/open-items.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import type { Found } from './problems.ts'

@@ -10,7 +10,7 @@ import { guestHostProblem } from '../../../mesh/names/guest-names.ts'
 import { shortTime } from '../../../mesh/records/traffic-summary.ts'
 import { sourceMeta } from '../../../mesh/sharing/claims.ts'
 import { grantsAccess } from '../../../mesh/sharing/shares.ts'
-import { guestSettingsKey, proxyKey, type GuestsReport } from '../../../wire/traffic-report.ts'
+import { guestSettingsKey, proxyKey, type GuestsReport } from '../../../wire/proxies/traffic-report.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { describeCertificate } from '../../mesh/peering/guest-certificates.ts'
 import { guestsOf, guestsTrustingRoots, namedGuests, type GuestPeering } from '../../state/catalog/guest-list.ts'
@@ -18,7 +18,7 @@ import { nodesOf, type Found } from './problems.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { guestNamesOf } from '../../state/catalog/guest-urls.ts'
 import { isExportedToPeer } from '../../../mesh/routing/exported.ts'
-import { streamCapabilities } from '../../../wire/proxy-capabilities.ts'
+import { streamCapabilities } from '../../../wire/snapshots/proxy-capabilities.ts'
 
 const warnsMs = 30 * 86_400_000
 const maxRefusals = 64

@@ -6,7 +6,7 @@ import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 import { limitTextOf } from '../../../mesh/records/proxy-limits.ts'
 import { shortTime } from '../../../mesh/records/traffic-summary.ts'
-import { trafficWindowMs, type ReachedLimit } from '../../../wire/traffic-report.ts'
+import { trafficWindowMs, type ReachedLimit } from '../../../wire/proxies/traffic-report.ts'
 import type { ServiceRows, TrafficRows, TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { nodesOf, type Found } from './problems.ts'
 

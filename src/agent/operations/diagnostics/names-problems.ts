@@ -1,6 +1,6 @@
 /** Describes the faults that the check of a host's names has found (proxy/capture/names-check.ts). */
-import { hostNameLimits, type NamesFault } from '../../../wire/host-names.ts'
-import { hostsPath } from '../../../wire/hosts-file.ts'
+import { hostNameLimits, type NamesFault } from '../../../wire/dns/host-names.ts'
+import { hostsPath } from '../../../wire/dns/hosts-file.ts'
 import type { Found } from './problems.ts'
 
 const orderAdvice = '"files" must come first in the line "hosts" of /etc/nsswitch.conf'

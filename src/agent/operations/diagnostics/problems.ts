@@ -8,7 +8,7 @@ import { failureReasons, type Explained } from '../../../mesh/records/failure-re
 import { shown } from '../../../mesh/names/service-name.ts'
 import { failingTarget } from '../../../mesh/records/failing-target.ts'
 import { shortTime, type Problem, type ProxyCondition, type Rates } from '../../../mesh/records/traffic-summary.ts'
-import { slowMs, type Target } from '../../../wire/traffic-report.ts'
+import { slowMs, type Target } from '../../../wire/proxies/traffic-report.ts'
 import { proxyNodeLimits } from '../../nodes/agentless/proxy-nodes.ts'
 import { ofAvoided } from './avoided-problems.ts'
 import { ofUnreadyPods } from './unready-pods.ts'

@@ -6,7 +6,7 @@ import { advised, isthmus } from '../../../lib/text/advice.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { StoreMember } from '../../nodes/servers/servers.ts'
 import type { Found } from './problems.ts'
-import { replacedAdvice } from '../../../wire/replaced-server.ts'
+import { replacedAdvice } from '../../../wire/cluster/replaced-server.ts'
 
 /** The health of the servers, as `operator autopilot state` shows it. */
 export interface ServersHealth {

@@ -1,5 +1,5 @@
 /** Chooses the one server that calls each webhook. Only the servers that have its URL can, and the leader may not be among them. */
-import type { Hook } from '../../../wire/notified-problems.ts'
+import type { Hook } from '../../../wire/cluster/notified-problems.ts'
 import type { Servers } from '../../nodes/servers/servers.ts'
 
 export function isResponsibleFor(hook: Hook, servers: Pick<Servers, 'own' | 'leader' | 'list'>): boolean {

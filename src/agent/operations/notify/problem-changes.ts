@@ -6,8 +6,8 @@ import { hash } from 'node:crypto'
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { identityOf } from '../../../mesh/records/problem-identity.ts'
 import type { Problem } from '../../../mesh/records/traffic-summary.ts'
-import { outcomeLimits } from '../../../wire/traffic-report.ts'
-import type { ProblemReading, ProblemState } from '../../../wire/notified-problems.ts'
+import { outcomeLimits } from '../../../wire/proxies/traffic-report.ts'
+import type { ProblemReading, ProblemState } from '../../../wire/cluster/notified-problems.ts'
 
 /** The problems with one identity, as they were posted. */
 export interface Posted {

@@ -2,7 +2,7 @@
 import { compareText } from '../../../lib/collections/order.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { type IntentionSource, ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
-import type { Suggestions } from '../../../wire/observed.ts'
+import type { Suggestions } from '../../../wire/proxies/observed.ts'
 import { changeView } from '../../state/catalog/entries/change-view.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { ObservedService } from './observations.ts'

@@ -1,5 +1,5 @@
 /** The part that Kubernetes adds to observations: the names of pods and workloads, events, and fixes in its own terms (src/kubernetes/adoption). */
-import type { Sighting, Suggestions } from '../../../wire/observed.ts'
+import type { Sighting, Suggestions } from '../../../wire/proxies/observed.ts'
 import type { Found } from '../diagnostics/problems.ts'
 import type { ObservedService } from './observations.ts'
 

@@ -6,7 +6,7 @@ import { managementAuthorizer, type Authorizer } from '../../../mesh/acl/authori
 import { mayReadEntry } from '../../../mesh/acl/entry-permissions.ts'
 import { isConfigEntryKind } from '../../../mesh/config/config-entry.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import type { AuditRecord } from '../../../wire/audit.ts'
+import type { AuditRecord } from '../../../wire/views/audit.ts'
 import { keys } from '../catalog/keys.ts'
 import type { Store } from '../store/store.ts'
 import { operationOf } from './operations.ts'

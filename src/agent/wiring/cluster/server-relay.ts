@@ -9,7 +9,7 @@ import { ChangeSignal } from '../../state/lib/change-signal.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { messageOf, MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { serverApi } from '../../../wire/server-link.ts'
+import { serverApi } from '../../../wire/cluster/server-link.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { forwarded, hasToken } from '../../apis/client/relay/relay.ts'
 import {

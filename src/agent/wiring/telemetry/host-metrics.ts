@@ -5,7 +5,7 @@
  */
 import type { Server } from 'node:http'
 import type { Logger } from '../../../lib/log.ts'
-import { MetricsAnswer } from '../../../wire/proxy-queries.ts'
+import { MetricsAnswer } from '../../../wire/proxies/proxy-queries.ts'
 import { compareText } from '../../../lib/collections/order.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { addUp, Gauge, readMetrics, Registry, type MetricsJson } from '../../../lib/metrics.ts'
@@ -13,7 +13,7 @@ import { type HostPort, hostPort, splitHostPort } from '../../../lib/net/address
 import { scrapeServer } from '../../../lib/net/scrape-server.ts'
 import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../../mesh/config/metrics-settings.ts'
-import { nodeApi } from '../../../wire/node-link.ts'
+import { nodeApi } from '../../../wire/cluster/node-link.ts'
 import type { ServerLink } from '../../apis/client/link/server-link.ts'
 import type { ProxyQueries } from '../../mesh/traffic/proxy-queries.ts'
 import type { ServerParts } from '../../apis/http/parts.ts'

@@ -2,8 +2,8 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import type { WhyCode } from '../../../mesh/records/failure-reasons.ts'
 import type { TrafficSummary } from '../../../mesh/records/traffic-summary.ts'
-import type { EndpointProbe } from '../../../wire/proxy-queries.ts'
-import { trafficWindowMs } from '../../../wire/traffic-report.ts'
+import type { EndpointProbe } from '../../../wire/proxies/proxy-queries.ts'
+import { trafficWindowMs } from '../../../wire/proxies/traffic-report.ts'
 import type { Causes } from './causes.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 

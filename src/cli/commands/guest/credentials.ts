@@ -8,7 +8,7 @@ import { shellWord } from '../../../lib/text/shell-word.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import type { GuestCertificate, GuestView } from '../../../wire/guests.ts'
+import type { GuestCertificate, GuestView } from '../../../wire/sharing/guests.ts'
 import { readValue, type AgentCall } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 

@@ -1,7 +1,7 @@
 /** `isthmus guest instructions`: prints the text to send to a guest. It is composed here, because earlier servers have no route for it. */
 import { doing } from '../../../api-client/errors.ts'
-import { guestInstructions } from '../../../wire/guest-instructions.ts'
-import { sharesPath } from '../../../wire/shares.ts'
+import { guestInstructions } from '../../../wire/sharing/guest-instructions.ts'
+import { sharesPath } from '../../../wire/sharing/shares.ts'
 import { say, type AgentCall } from '../../command.ts'
 import { printNotes } from '../../known-names.ts'
 import { readGuests } from './settings.ts'

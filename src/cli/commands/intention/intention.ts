@@ -3,7 +3,7 @@
  */
 import type { Command } from 'commander'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { shareStateOf, sharesPath } from '../../../wire/shares.ts'
+import { shareStateOf, sharesPath } from '../../../wire/sharing/shares.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'

@@ -6,7 +6,7 @@ import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { loadYaml } from '../../../lib/text/yaml-on-demand.ts'
-import { suggestionsPath } from '../../../wire/observed.ts'
+import { suggestionsPath } from '../../../wire/proxies/observed.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 

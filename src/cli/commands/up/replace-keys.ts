@@ -4,7 +4,7 @@ import { adviceFields, advise, advised, isthmus } from '../../../lib/text/advice
 import { apiPath } from '../../../api-client/api-path.ts'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { type KeyReplacement, replaceKeysPath } from '../../../wire/ca-api.ts'
+import { type KeyReplacement, replaceKeysPath } from '../../../wire/cluster/ca-api.ts'
 import { printAccess } from '../../access-report.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
@@ -17,7 +17,7 @@ import { type Host, accessors } from './host.ts'
 import type { Runner } from './runner.ts'
 import { Systemd, installedDirectory } from './systemd.ts'
 import { joinedHosts, rejoinSteps } from './join.ts'
-import { evictPath } from '../../../wire/access-report.ts'
+import { evictPath } from '../../../wire/sharing/access-report.ts'
 
 export function registerReplaceKeys(program: Command, context: CliContext): void {
   agentCommand<{ dryRun?: boolean; dataDir?: string }>(

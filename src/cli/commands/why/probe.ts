@@ -15,7 +15,7 @@ import { isHostRefusal } from '../../../mesh/match/host-rewrite.ts'
 import { hostOf } from '../../../mesh/plan/mesh-names.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { probeEndpoints } from '../../../proxy/control/endpoint-probe.ts'
-import type { EndpointProbe } from '../../../wire/proxy-queries.ts'
+import type { EndpointProbe } from '../../../wire/proxies/proxy-queries.ts'
 import { connectAs } from './pod-call.ts'
 
 const limits = {

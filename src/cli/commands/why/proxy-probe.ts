@@ -2,7 +2,7 @@
 import type { AgentClient, Call } from '../../../api-client/client.ts'
 import type { WhyProbe } from '../../../mesh/explain/why-report.ts'
 import { probeEndpoints } from '../../../proxy/control/endpoint-probe.ts'
-import { type EndpointProbe, probePath } from '../../../wire/proxy-queries.ts'
+import { type EndpointProbe, probePath } from '../../../wire/proxies/proxy-queries.ts'
 import { isAgentHere } from '../../host-operation.ts'
 
 /**

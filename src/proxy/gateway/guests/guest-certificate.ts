@@ -7,7 +7,7 @@ import { X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Self } from '../../../mesh/snapshot/snapshot.ts'
-import { guestSettingsKey, reportLimits, type GuestsReport } from '../../../wire/traffic-report.ts'
+import { guestSettingsKey, reportLimits, type GuestsReport } from '../../../wire/proxies/traffic-report.ts'
 import { certificateLimits, Certificates, type CertificatesOptions, type KeyPair } from '../../control/certificates.ts'
 import { readBundle } from '../../identity/peer-identity.ts'
 

@@ -1,7 +1,7 @@
 /** A server that is cut off from the shared store sends its agents to the others. */
 import t from 'tap'
 import { clientOnlyId } from '../../../../src/mesh/catalog/client-only.ts'
-import { heldRevisionHeader, internalApi } from '../../../../src/wire/internal-api.ts'
+import { heldRevisionHeader, internalApi } from '../../../../src/wire/proxies/internal-api.ts'
 import { freePorts } from '../../../support/free-ports.ts'
 import type { OneOfSeveral } from '../../../support/scenes/several-servers.ts'
 import { eventually } from '../../../support/until.ts'

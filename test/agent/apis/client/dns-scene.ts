@@ -8,7 +8,7 @@ import { NameService } from '../../../../src/agent/mesh/dns/name-service.ts'
 import { systemClock } from '../../../../src/lib/clock.ts'
 import type { Logger } from '../../../../src/lib/log.ts'
 import { Registry } from '../../../../src/lib/metrics.ts'
-import { nodeApi } from '../../../../src/wire/node-link.ts'
+import { nodeApi } from '../../../../src/wire/cluster/node-link.ts'
 import { TestLink } from '../../../support/network/server-link.ts'
 import type { DnsScene } from '../../mesh/dns/golden-catalog.ts'
 

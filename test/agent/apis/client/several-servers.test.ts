@@ -5,7 +5,7 @@ import { join as joinCluster } from '../../../../src/agent/apis/client/link/join
 import { systemClock } from '../../../../src/lib/clock.ts'
 import { messageOf } from '../../../../src/lib/errors.ts'
 import { createKey } from '../../../../src/lib/tls/signing-request.ts'
-import { decodeJoinToken, encodeJoinToken } from '../../../../src/wire/join-token.ts'
+import { decodeJoinToken, encodeJoinToken } from '../../../../src/wire/cluster/join-token.ts'
 import type { OneOfSeveral } from '../../../support/scenes/several-servers.ts'
 import { eventually } from '../../../support/until.ts'
 import { addressOf, join, start } from './servers-scene.ts'

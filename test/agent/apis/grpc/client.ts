@@ -2,7 +2,7 @@
 import { connect as tlsConnect } from 'node:tls'
 import { Client, credentials, Metadata, status, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
 import type { ExchangeSecretRequest, ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
-import { peerStreamService } from '../../../../src/wire/peer-stream.ts'
+import { peerStreamService } from '../../../../src/wire/peering/peer-stream.ts'
 
 const { exchangeSecret, streamResources } = peerStreamService
 

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { routes } from '../../../../src/agent/apis/http/routes.ts'
 import { clientOnlyId } from '../../../../src/mesh/catalog/client-only.ts'
-import { internalApi } from '../../../../src/wire/internal-api.ts'
+import { internalApi } from '../../../../src/wire/proxies/internal-api.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import * as fc from '../../../support/fast-check.ts'
 import { isAllowed, textOf, type Rule } from '../../../support/slow-rules.ts'

@@ -11,8 +11,8 @@ import { identityOf, type Identity } from '../../../../src/agent/apis/client/lin
 import { join, type JoinConfig } from '../../../../src/agent/apis/client/link/joining.ts'
 import { readLimited } from '../../../../src/lib/net/read-limited.ts'
 import { createCsr, createKey } from '../../../../src/lib/tls/signing-request.ts'
-import { exportedBytes, proofLabels } from '../../../../src/wire/join-proofs.ts'
-import { decodeJoinToken } from '../../../../src/wire/join-token.ts'
+import { exportedBytes, proofLabels } from '../../../../src/wire/cluster/join-proofs.ts'
+import { decodeJoinToken } from '../../../../src/wire/cluster/join-token.ts'
 import { openCa, trustDomain } from '../../identity/ca/scene.ts'
 import { joinScene, resolverOf } from './join-scene.ts'
 

@@ -8,7 +8,7 @@ import type { Permission } from '../../../../src/mesh/acl/permission.ts'
 import { compileRules } from '../../../../src/mesh/acl/compile-rules.ts'
 import { parseRules, type PolicyRules } from '../../../../src/mesh/acl/rules.ts'
 import type { AclMode } from '../../../../src/mesh/acl/settings.ts'
-import type { NodeSet } from '../../../../src/wire/node-link.ts'
+import type { NodeSet } from '../../../../src/wire/cluster/node-link.ts'
 import { memberScene, nodeSet, type MemberScene, type Runs } from '../../../support/scenes/member-scene.ts'
 import { runSeed as seed, seeded } from '../../../support/seeded.ts'
 

@@ -9,7 +9,7 @@ import { grpcTransport, type Target } from '../../../../src/agent/mesh/peering/t
 import { systemClock, type Clock } from '../../../../src/lib/clock.ts'
 import { silentLogger, type Logger } from '../../../../src/lib/log.ts'
 import type { ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
-import { heartbeat, peerStreamService, terminated } from '../../../../src/wire/peer-stream.ts'
+import { heartbeat, peerStreamService, terminated } from '../../../../src/wire/peering/peer-stream.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { until } from './cluster.ts'
 import { holdTimers } from '../../../support/timers.ts'

@@ -4,7 +4,7 @@ import { SessionDriver, type DriverOptions } from '../../../../src/agent/mesh/pe
 import type { SessionStatus, Status } from '../../../../src/agent/mesh/peering/session-state.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { ExportedService, ExportedServiceList, type ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
-import { heartbeat, typeUrls, upsert } from '../../../../src/wire/peer-stream.ts'
+import { heartbeat, typeUrls, upsert } from '../../../../src/wire/peering/peer-stream.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 
 function scene(

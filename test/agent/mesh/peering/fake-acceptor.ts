@@ -7,7 +7,7 @@ import type { Test } from 'tap'
 import type { StreamCall } from '../../../../src/agent/mesh/peering/acceptor.ts'
 import { encodeToken } from '../../../../src/mesh/peering/peering-token.ts'
 import type { ExchangeSecretRequest, ExchangeSecretResponse } from '../../../../src/wire/gen/peerstream.ts'
-import { peerStreamService } from '../../../../src/wire/peer-stream.ts'
+import { peerStreamService } from '../../../../src/wire/peering/peer-stream.ts'
 
 export interface FakeAcceptor {
   address: string

@@ -9,9 +9,9 @@ import {
   resendHeartbeat,
   bucketBytes,
   bucketCount,
-} from '../../../../src/wire/freshness.ts'
+} from '../../../../src/wire/peering/freshness.ts'
 import type { ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
-import { heartbeat, subscription, typeUrls } from '../../../../src/wire/peer-stream.ts'
+import { heartbeat, subscription, typeUrls } from '../../../../src/wire/peering/peer-stream.ts'
 import { step } from '../../../../src/agent/mesh/peering/session.ts'
 import { nextTickMs, type Event } from '../../../../src/agent/mesh/peering/session-state.ts'
 import * as fc from '../../../support/fast-check.ts'

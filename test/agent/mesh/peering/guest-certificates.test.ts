@@ -4,7 +4,7 @@ import t from 'tap'
 import { checkedGuest } from '../../../../src/agent/mesh/peering/guest-certificates.ts'
 import { decode, encode, membersOf, pem, sequence } from '../../../../src/lib/tls/der.ts'
 import { certificateBlocks } from '../../../../src/lib/tls/pem.ts'
-import { guestInstructions } from '../../../../src/wire/guest-instructions.ts'
+import { guestInstructions } from '../../../../src/wire/sharing/guest-instructions.ts'
 import { infinityKey } from '../../../support/infinity-key.ts'
 import { issue } from '../../../support/partner-pki.ts'
 

@@ -12,7 +12,7 @@ import {
   type Role,
   type SessionState,
 } from '../../../../src/agent/mesh/peering/session-state.ts'
-import { isMarked, readHeartbeat } from '../../../../src/wire/freshness.ts'
+import { isMarked, readHeartbeat } from '../../../../src/wire/peering/freshness.ts'
 import { ExportedService, ExportedServiceList, ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
 import { keptBy } from '../../../../src/agent/mesh/peering/resource-digest.ts'
 

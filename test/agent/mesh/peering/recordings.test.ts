@@ -17,7 +17,7 @@ import { systemClock } from '../../../../src/lib/clock.ts'
 import { PeeringServerAddresses } from '../../../../src/wire/gen/peering.ts'
 import { ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
 import { catalogScene } from '../../../support/scenes/catalog-scene.ts'
-import { recordedMessages, recordingLines, recordings } from '../../../wire/recordings.ts'
+import { recordedMessages, recordingLines, recordings } from '../../../wire/peering/recordings.ts'
 import { Cluster, until } from './cluster.ts'
 import { replay, withoutMark } from './replay.ts'
 

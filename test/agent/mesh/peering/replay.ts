@@ -14,8 +14,8 @@ import {
 import type { ExportedResources, ExportedResource } from '../../../../src/agent/mesh/peering/outbox.ts'
 import { ExportedServiceList, ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
 import { sidecarSuffix } from '../../../../src/mesh/names/service-name.ts'
-import { typeUrls } from '../../../../src/wire/peer-stream.ts'
-import { recordingLines } from '../../../wire/recordings.ts'
+import { typeUrls } from '../../../../src/wire/peering/peer-stream.ts'
+import { recordingLines } from '../../../wire/peering/recordings.ts'
 
 interface Line {
   t: number
@@ -108,7 +108,7 @@ function localityOf(locality: { Region: string; Zone: string } | undefined): { r
   return locality && { region: locality.Region, zone: locality.Zone }
 }
 
-/** Removes the only intended difference in bytes: the mark in Open that announces support of digests (wire/freshness.ts). */
+/** Removes the only intended difference in bytes: the mark in Open that announces support of digests (wire/peering/freshness.ts). */
 export function withoutMark(message: ReplicationMessage): ReplicationMessage {
   if (message.Payload?.$case !== 'open') return message
   const { _unknownFields: _mark, ...value } = message.Payload.value

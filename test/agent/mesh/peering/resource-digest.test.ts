@@ -15,8 +15,8 @@ import {
   bucketOf,
   type ResourceDigest,
 } from '../../../../src/agent/mesh/peering/resource-digest.ts'
-import { buckets } from '../../../../src/wire/freshness.ts'
-import { typeUrls } from '../../../../src/wire/peer-stream.ts'
+import { buckets } from '../../../../src/wire/peering/freshness.ts'
+import { typeUrls } from '../../../../src/wire/peering/peer-stream.ts'
 import * as fc from '../../../support/fast-check.ts'
 
 type Said = { kind: 'service'; id: string; value: string } | { kind: 'list'; names: string[] } | { kind: 'bundle'; value: string }

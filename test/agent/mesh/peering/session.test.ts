@@ -12,8 +12,16 @@ import {
   type SessionState,
 } from '../../../../src/agent/mesh/peering/session-state.ts'
 import { ExportedService, ExportedServiceList, Operation, ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
-import { acknowledgement, heartbeat, refusal, subscription, terminated, typeUrls, upsert } from '../../../../src/wire/peer-stream.ts'
-import { recordedMessages, recordings } from '../../../wire/recordings.ts'
+import {
+  acknowledgement,
+  heartbeat,
+  refusal,
+  subscription,
+  terminated,
+  typeUrls,
+  upsert,
+} from '../../../../src/wire/peering/peer-stream.ts'
+import { recordedMessages, recordings } from '../../../wire/peering/recordings.ts'
 import * as fc from '../../../support/fast-check.ts'
 import { replay } from './replay.ts'
 

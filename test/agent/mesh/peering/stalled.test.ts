@@ -7,7 +7,7 @@ import { runInNewContext } from 'node:vm'
 import t from 'tap'
 import { decodeToken } from '../../../../src/mesh/peering/peering-token.ts'
 import { ExportedService, type ReplicationMessage } from '../../../../src/wire/gen/peerstream.ts'
-import { subscription, typeUrls } from '../../../../src/wire/peer-stream.ts'
+import { subscription, typeUrls } from '../../../../src/wire/peering/peer-stream.ts'
 import { Caller } from '../../apis/grpc/client.ts'
 import { Cluster, until } from './cluster.ts'
 

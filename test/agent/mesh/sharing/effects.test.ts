@@ -14,8 +14,8 @@ import { comparisonLimits } from '../../../../src/mesh/access/access-changes.ts'
 import { share } from '../../../../src/mesh/access/share.ts'
 import { type ConfigEntryKind, configEntryKinds } from '../../../../src/mesh/config/config-entry.ts'
 import type { ShareTerms } from '../../../../src/mesh/sharing/shares.ts'
-import { accessLines } from '../../../../src/wire/access-report.ts'
-import { ProxyStream } from '../../../../src/wire/server-link.ts'
+import { accessLines } from '../../../../src/wire/sharing/access-report.ts'
+import { ProxyStream } from '../../../../src/wire/cluster/server-link.ts'
 
 async function open(t: Test) {
   const { world, tables, configEntries, decide } = await modelScene()

@@ -4,7 +4,7 @@ import { createServer, request } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
 import { mayImport } from '../../../../src/mesh/authorization/imports.ts'
-import { importsPath } from '../../../../src/wire/imports.ts'
+import { importsPath } from '../../../../src/wire/sharing/imports.ts'
 import { against } from '../../../cli/harness.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 

@@ -4,7 +4,7 @@ import { keys } from '../../../../src/agent/state/catalog/keys.ts'
 import { coalesceMs, resourcesFor, Snapshots } from '../../../../src/agent/mesh/snapshots/snapshots.ts'
 import { resourceKey } from '../../../../src/mesh/plan/plan.ts'
 import type { SnapshotLine } from '../../../../src/mesh/snapshot/snapshot.ts'
-import { nameLimits } from '../../../../src/wire/name-subscriptions.ts'
+import { nameLimits } from '../../../../src/wire/snapshots/name-subscriptions.ts'
 import { FakeClock, settle } from '../../../support/fake-clock.ts'
 import { east, World } from './world.ts'
 

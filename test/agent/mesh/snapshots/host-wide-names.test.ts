@@ -10,7 +10,7 @@ import { Node } from '../../../../src/mesh/catalog/node.ts'
 import { dnsAddressMeta, hostWideMeta, managedTag } from '../../../../src/mesh/catalog/single-host.ts'
 import { compile, resourceKey, type SidecarPlan } from '../../../../src/mesh/plan/plan.ts'
 import { HostWideNames } from '../../../../src/proxy/capture/host-wide-names.ts'
-import { decodeHostNames, hostNameLimits, hostNamesFile, nowhere, probe } from '../../../../src/wire/host-names.ts'
+import { decodeHostNames, hostNameLimits, hostNamesFile, nowhere, probe } from '../../../../src/wire/dns/host-names.ts'
 import { temporaryDirectory } from '../../../support/temporary-directory.ts'
 import { east, World } from './world.ts'
 

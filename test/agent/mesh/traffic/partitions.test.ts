@@ -1,7 +1,7 @@
 // The traffic summary, scrape targets and metrics of admin partitions with the same names.
 import t from 'tap'
-import { trafficReportPath } from '../../../../src/wire/traffic-report.ts'
-import type { TrafficView } from '../../../../src/wire/ui-views.ts'
+import { trafficReportPath } from '../../../../src/wire/proxies/traffic-report.ts'
+import type { TrafficView } from '../../../../src/wire/views/ui-views.ts'
 import { isthmus } from '../../../cli/harness.ts'
 import { twoTeams } from '../../../support/scenes/two-teams.ts'
 import { eventually } from '../../../support/until.ts'

@@ -5,7 +5,7 @@ import { MeshError } from '../../../../src/lib/errors.ts'
 import { Applied, partsOfShareKey } from '../../../../src/mesh/records/applied-files.ts'
 import { type HistoryEvent, afterEvent, emptyHistory, restoredHistory } from '../../../../src/mesh/records/history.ts'
 import { type OpenItems, importHistory, shareHistory } from '../../../../src/mesh/records/open-items.ts'
-import type { Claims } from '../../../../src/wire/audit.ts'
+import type { Claims } from '../../../../src/wire/views/audit.ts'
 
 type Fault = 'none' | 'crash' | 'crash after' | 'refusal'
 // oxlint-disable-next-line typescript/no-explicit-any

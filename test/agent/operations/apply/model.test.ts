@@ -4,7 +4,7 @@ import { parseAccessFile } from '../../../../src/agent/operations/apply/access-f
 import { applyFiles } from '../../../../src/agent/operations/apply/apply-files.ts'
 import { endedItems } from '../../../../src/agent/operations/diagnostics/file-problems.ts'
 import { Applied } from '../../../../src/mesh/records/applied-files.ts'
-import type { ListedFile } from '../../../../src/wire/apply.ts'
+import type { ListedFile } from '../../../../src/wire/sharing/apply.ts'
 import { runSeed, seeded } from '../../../support/seeded.ts'
 import { ModelCluster } from './model-cluster.ts'
 

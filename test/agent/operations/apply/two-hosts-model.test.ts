@@ -3,7 +3,7 @@ import t from 'tap'
 import { parseAccessFile } from '../../../../src/agent/operations/apply/access-file.ts'
 import { applyFiles } from '../../../../src/agent/operations/apply/apply-files.ts'
 import { parseDuration } from '../../../../src/lib/duration.ts'
-import type { ListedFile } from '../../../../src/wire/apply.ts'
+import type { ListedFile } from '../../../../src/wire/sharing/apply.ts'
 import { runSeed, seeded } from '../../../support/seeded.ts'
 import { type Backup, ModelCluster } from './model-cluster.ts'
 

@@ -3,8 +3,8 @@ import t from 'tap'
 import { capabilityProblems } from '../../../../src/agent/operations/diagnostics/capability-problems.ts'
 import { managementAuthorizer } from '../../../../src/mesh/acl/authorizer.ts'
 import { Upstream } from '../../../../src/mesh/catalog/service.ts'
-import { ownCapabilities, xdsCapabilities } from '../../../../src/wire/proxy-capabilities.ts'
-import { proxyKey } from '../../../../src/wire/traffic-report.ts'
+import { ownCapabilities, xdsCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
+import { proxyKey } from '../../../../src/wire/proxies/traffic-report.ts'
 import { east, World } from '../../mesh/snapshots/world.ts'
 
 const world = await World.open()

@@ -4,7 +4,7 @@ import { guestProblems } from '../../../../src/agent/operations/diagnostics/gues
 import type { TrafficScene } from '../../../../src/agent/mesh/traffic/traffic-rows.ts'
 import { plainText } from '../../../../src/lib/text/advice.ts'
 import { managementAuthorizer, type Authorizer } from '../../../../src/mesh/acl/authorizer.ts'
-import { proxyKey } from '../../../../src/wire/traffic-report.ts'
+import { proxyKey } from '../../../../src/wire/proxies/traffic-report.ts'
 import { dayMs, issue } from '../../../support/partner-pki.ts'
 
 const nowMs = Date.now()

@@ -6,8 +6,8 @@ import { ProxyReports } from '../../../../src/agent/mesh/traffic/proxy-reports.t
 import type { TrafficRows, TrafficScene } from '../../../../src/agent/mesh/traffic/traffic-rows.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
 import { managementAuthorizer } from '../../../../src/mesh/acl/authorizer.ts'
-import type { KeyFailure } from '../../../../src/wire/key-refresher.ts'
-import { xdsCapabilities } from '../../../../src/wire/proxy-capabilities.ts'
+import type { KeyFailure } from '../../../../src/wire/jwt/key-refresher.ts'
+import { xdsCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 
 function kinds(reports: object[], { outgoing = 'reverse', failingAuthMethods = [] as string[] } = {}): string[] {

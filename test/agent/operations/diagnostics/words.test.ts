@@ -12,7 +12,7 @@ import { ProxyMetrics } from '../../../../src/proxy/telemetry/metrics.ts'
 import { EndpointLog, endpointLogLimits } from '../../../../src/proxy/upstream/endpoint-log.ts'
 import { unreachedCause } from '../../../../src/proxy/upstream/unreached-cause.ts'
 import { UpstreamLimits } from '../../../../src/proxy/upstream/upstream-limits.ts'
-import type { UpstreamCounts } from '../../../../src/wire/traffic-report.ts'
+import type { UpstreamCounts } from '../../../../src/wire/proxies/traffic-report.ts'
 
 const at = (port: number) => ({ id: String(port), address: '127.0.0.1', port, weight: 1, healthy: true })
 

@@ -4,8 +4,8 @@
  */
 import type { Clock, Timer } from '../../../../lib/clock.ts'
 import type { Permission } from '../../../../mesh/acl/permission.ts'
-import { nodeApi } from '../../../../wire/node-link.ts'
-import type { DeniedRequests as Message } from '../../../../wire/token-rules.ts'
+import { nodeApi } from '../../../../wire/cluster/node-link.ts'
+import type { DeniedRequests as Message } from '../../../../wire/cluster/token-rules.ts'
 import type { Asking } from '../../../identity/acl/denials.ts'
 import type { ServerLink } from '../link/server-link.ts'
 

@@ -13,7 +13,7 @@ import type { Logger } from '../../../../lib/log.ts'
 import { makeDirectory } from '../../../state/lib/make-directory.ts'
 import { isDiskFull } from '../../../../lib/host/full-disk.ts'
 import { overwriteFile, replaceSecretFile } from '../../../../lib/host/replace-file.ts'
-import { TokenRules } from '../../../../wire/token-rules.ts'
+import { TokenRules } from '../../../../wire/cluster/token-rules.ts'
 
 export interface CachedToken {
   rules: TokenRules

@@ -17,7 +17,7 @@ import {
   type NameKind,
   type NamesCall,
 } from '../../../../wire/dns/remote-names.ts'
-import { nodeApi } from '../../../../wire/node-link.ts'
+import { nodeApi } from '../../../../wire/cluster/node-link.ts'
 import { NameCache, type CachedName } from './answer-cache.ts'
 import type { ServerLink } from '../link/server-link.ts'
 

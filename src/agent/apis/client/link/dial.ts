@@ -11,7 +11,7 @@ import { messageOf } from '../../../../lib/errors.ts'
 import { responseTimeout } from './response-timeout.ts'
 import { trustOnly } from '../../../../lib/tls/tls-trust.ts'
 import { serverId } from '../../../../mesh/names/spiffe.ts'
-import { nodeProtocol } from '../../../../wire/node-link.ts'
+import { nodeProtocol } from '../../../../wire/cluster/node-link.ts'
 
 export interface ServerAddress {
   host: string

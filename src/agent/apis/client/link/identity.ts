@@ -15,7 +15,7 @@ import { createKey } from '../../../../lib/tls/signing-request.ts'
 import type { Validity } from '../../../../lib/time/validity.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { parseSpiffeId } from '../../../../mesh/names/spiffe.ts'
-import type { JoinReply } from '../../../../wire/node-link.ts'
+import type { JoinReply } from '../../../../wire/cluster/node-link.ts'
 
 const StoredIdentity = z.object({
   nodeId: z.string(),

@@ -12,8 +12,8 @@ import { MeshError, messageOf, type ErrorCode } from '../../../../lib/errors.ts'
 import { createCsr } from '../../../../lib/tls/signing-request.ts'
 import { version } from '../../../../lib/version.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
-import { exportedBytes, isMacOf, macOf, proofLabels, signatureOf } from '../../../../wire/join-proofs.ts'
-import { decodeJoinToken, loopbackAdvice, type JoinToken } from '../../../../wire/join-token.ts'
+import { exportedBytes, isMacOf, macOf, proofLabels, signatureOf } from '../../../../wire/cluster/join-proofs.ts'
+import { decodeJoinToken, loopbackAdvice, type JoinToken } from '../../../../wire/cluster/join-token.ts'
 import {
   JoinReply,
   nodeApi,
@@ -23,7 +23,7 @@ import {
   ServerProof,
   type JoinProof,
   type JoinRequest,
-} from '../../../../wire/node-link.ts'
+} from '../../../../wire/cluster/node-link.ts'
 import { answerOf, greet, settled } from './connection.ts'
 import { dialFirst, type DialledServer } from './dial-first.ts'
 import { serversOf, type ServerAddress, type ServerTrust } from './dial.ts'

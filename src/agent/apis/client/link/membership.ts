@@ -13,7 +13,15 @@ import type { Logger } from '../../../../lib/log.ts'
 import { createCsr } from '../../../../lib/tls/signing-request.ts'
 import { outOfDate, renewalTime, untilRenewal, whenDue, type DueTimer } from '../../../../lib/time/validity.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
-import { type Greeting, JoinReply, KnownRoots, nodeApi, type RenewRequest, rootsDigest, rootsWaitMs } from '../../../../wire/node-link.ts'
+import {
+  type Greeting,
+  JoinReply,
+  KnownRoots,
+  nodeApi,
+  type RenewRequest,
+  rootsDigest,
+  rootsWaitMs,
+} from '../../../../wire/cluster/node-link.ts'
 import type { ServerAddress } from './dial.ts'
 import { IdentityFile, identityOf, partitionOfNode, validityOf, type Identity } from './identity.ts'
 import { addressOf, givenTo, join, JoinError, namedBy, newerRoots, readJoinToken, type Applicant, type JoinConfig } from './joining.ts'

@@ -6,7 +6,7 @@ import type { Clock, Timer } from '../../../../lib/clock.ts'
 import { MeshError, messageOf } from '../../../../lib/errors.ts'
 import type { Logger } from '../../../../lib/log.ts'
 import type { Catalog } from '../../../state/catalog/catalog.ts'
-import { nodeApi, NodeSetReply, NodeSet } from '../../../../wire/node-link.ts'
+import { nodeApi, NodeSetReply, NodeSet } from '../../../../wire/cluster/node-link.ts'
 import type { ServerLink } from './server-link.ts'
 
 export interface ReporterOptions {

@@ -14,7 +14,7 @@ import type { Duplex } from 'node:stream'
 import { systemClock, type Clock } from '../../../../lib/clock.ts'
 import { messageOf, type ErrorReason, errorHeader } from '../../../../lib/errors.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
-import { proxyNode } from '../../../../wire/internal-api.ts'
+import { proxyNode } from '../../../../wire/proxies/internal-api.ts'
 import { endAnswer } from '../../../../lib/net/whole-request.ts'
 import type { ServerLink } from '../link/server-link.ts'
 

@@ -1,12 +1,12 @@
 /**
  * Handles the requests by which proxy processes change the service names that their snapshot stream subscribes to
- * (wire/name-subscriptions.ts). Each request is authorized by a single-use key, which the process received on its already authorized
+ * (wire/snapshots/name-subscriptions.ts). Each request is authorized by a single-use key, which the process received on its already authorized
  * stream.
  */
 import { randomUUID } from 'node:crypto'
 import type { IncomingMessage } from 'node:http'
 import { readLimited } from '../../../../lib/net/read-limited.ts'
-import { applyNameChange, NameChange, nameLimits } from '../../../../wire/name-subscriptions.ts'
+import { applyNameChange, NameChange, nameLimits } from '../../../../wire/snapshots/name-subscriptions.ts'
 
 interface Stream {
   names: Set<string>

@@ -21,9 +21,9 @@ import {
   registrationTokenHeader,
   remoteProxyHeader,
   staleCacheSuffix,
-} from '../../../../wire/internal-api.ts'
-import { namesHeader, namesHeaders, namesRefusal, parseNames } from '../../../../wire/name-subscriptions.ts'
-import { heldSnapshotHeader } from '../../../../wire/snapshot-digest.ts'
+} from '../../../../wire/proxies/internal-api.ts'
+import { namesHeader, namesHeaders, namesRefusal, parseNames } from '../../../../wire/snapshots/name-subscriptions.ts'
+import { heldSnapshotHeader } from '../../../../wire/snapshots/snapshot-digest.ts'
 import type { Resolver } from '../../../identity/acl/resolver.ts'
 import type { LocalAgent } from '../../../nodes/local/local-agent.ts'
 import { NameChanges } from './name-changes.ts'
@@ -32,7 +32,7 @@ import type { ServerLink } from '../link/server-link.ts'
 import { SnapshotFeed, type Corrections } from './snapshot-feed.ts'
 import type { SnapshotText } from './snapshot-lines.ts'
 import type { ClusterClock } from '../../../../lib/time/cluster-clock.ts'
-import { capabilitiesOf, capabilityHeaders, type Capabilities } from '../../../../wire/proxy-capabilities.ts'
+import { capabilitiesOf, capabilityHeaders, type Capabilities } from '../../../../wire/snapshots/proxy-capabilities.ts'
 
 export interface ProxySnapshotsOptions {
   link: ServerLink

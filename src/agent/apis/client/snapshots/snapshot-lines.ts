@@ -3,7 +3,7 @@
  * this agent drops nothing that a newer server sends to a newer proxy.
  */
 import type { SyncMarker } from '../../../../mesh/snapshot/snapshot.ts'
-import { SnapshotReader, type ResourceLine, type SnapshotReaderOptions } from '../../../../wire/snapshot-reader.ts'
+import { SnapshotReader, type ResourceLine, type SnapshotReaderOptions } from '../../../../wire/snapshots/snapshot-reader.ts'
 
 export interface SnapshotText {
   /** Resources by `kind/name`. The map is never modified. */

@@ -17,7 +17,7 @@ import { aclOf } from '../endpoints/acl/acl-access.ts'
 import type { Call } from '../route.ts'
 import { accessOf, type AccessRules, type OpenAccess } from '../../../../mesh/access/open-access.ts'
 import { listed } from '../../../../lib/text/listed.ts'
-import type { ProxyStream } from '../../../../wire/server-link.ts'
+import type { ProxyStream } from '../../../../wire/cluster/server-link.ts'
 
 const timeText = (ms: number) => new Date(ms).toISOString().replace(/\.\d+/, '')
 

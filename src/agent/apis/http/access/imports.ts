@@ -7,7 +7,7 @@ import type { ImportedService, ImportedServices } from '../../../../mesh/config/
 import { coversService, serviceOfHost, servicesOverlap } from '../../../../mesh/names/imported-hosts.ts'
 import { importedHosts, importEntryOf, importListsOf, importWords, mayImport } from '../../../../mesh/authorization/imports.ts'
 import { shown } from '../../../../mesh/names/service-name.ts'
-import type { ProxyStream } from '../../../../wire/server-link.ts'
+import type { ProxyStream } from '../../../../wire/cluster/server-link.ts'
 import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
 
 export interface ChangedImports {

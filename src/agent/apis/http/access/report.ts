@@ -15,7 +15,7 @@ import type { ServiceIntentions } from '../../../../mesh/config/intention-entry.
 import { partitionOf } from '../../../../mesh/names/partition-name.ts'
 import { namesExportedTo, isExportedToPeer } from '../../../../mesh/routing/exported.ts'
 import type { StoredPeering } from '../../../../mesh/peering/peering.ts'
-import { shortened, type AccessReport } from '../../../../wire/access-report.ts'
+import { shortened, type AccessReport } from '../../../../wire/sharing/access-report.ts'
 import { currentActor, type CommittedChange } from '../../../state/lib/actor.ts'
 import type { JoinToken } from '../../../mesh/members/join-tokens.ts'
 import type { Unconfirmed } from '../../../mesh/traffic/confirm-change.ts'

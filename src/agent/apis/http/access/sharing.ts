@@ -2,7 +2,7 @@
 import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import type { ShareEntry } from '../../../../mesh/sharing/shares.ts'
-import { proxyKey } from '../../../../wire/traffic-report.ts'
+import { proxyKey } from '../../../../wire/proxies/traffic-report.ts'
 import { forgedPartnerNote } from '../../../operations/diagnostics/forged-partner.ts'
 import { proxyStreams } from '../../../mesh/traffic/confirm-change.ts'
 import type { RestrictingParts } from '../../../mesh/traffic/open-restrictions.ts'
@@ -11,7 +11,7 @@ import { chainNames } from '../../../state/catalog/entries/chains.ts'
 import { shareRows, suspensionRows } from '../../../mesh/sharing/share-rows.ts'
 import { type SharingSource, sharingView, proxiesOfRoutes } from '../../../mesh/sharing/sharing-view.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../../mesh/acl/authorizer.ts'
-import type { ShareRow } from '../../../../wire/shares.ts'
+import type { ShareRow } from '../../../../wire/sharing/shares.ts'
 
 type Reading = Pick<Call, 'agent' | 'unfiltered' | 'caller'>
 

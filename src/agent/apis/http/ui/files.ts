@@ -3,7 +3,7 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import { extname } from 'node:path'
 import { gunzipSync } from 'node:zlib'
-import { blockedViews } from '../../../../wire/ui-views.ts'
+import { blockedViews } from '../../../../wire/views/ui-views.ts'
 import { acceptsGzip, bytes, empty, text, type Reply } from '../reply.ts'
 
 const contentTypes: Record<string, string> = {

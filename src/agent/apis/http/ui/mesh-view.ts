@@ -5,7 +5,7 @@
 import { compareText } from '../../../../lib/collections/order.ts'
 import type { ServiceName } from '../../../../mesh/explain/why-report.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
-import type { CallRate, MeshEdge, MeshNode, MeshView } from '../../../../wire/ui-views.ts'
+import type { CallRate, MeshEdge, MeshNode, MeshView } from '../../../../wire/views/ui-views.ts'
 import { mayReadImported } from '../../../state/catalog/tables/visible-tables.ts'
 import { readRegistrations } from './registrations.ts'
 import { callRate, inboundRate, readTraffic } from './usage-views.ts'

@@ -1,7 +1,7 @@
 /** The views that need the traffic of all services, and not only of the busiest. */
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
 import type { Rates, ServiceTraffic } from '../../../../mesh/records/traffic-summary.ts'
-import type { CallRate, RateRow, UsageView } from '../../../../wire/ui-views.ts'
+import type { CallRate, RateRow, UsageView } from '../../../../wire/views/ui-views.ts'
 import type { ViewCall } from './view.ts'
 
 /** Maximum number of rows with a sparkline, and of caller rows. Services with problems come first, then the busiest. */

@@ -1,6 +1,6 @@
 /** The latest value of one view, encoded once for all its readers. A list of rows also keeps its recent changes. */
 import { createHash, randomUUID } from 'node:crypto'
-import type { Row } from '../../../../wire/ui-views.ts'
+import type { Row } from '../../../../wire/views/ui-views.ts'
 
 /** Number of changes kept for incremental updates. A reader that has missed more gets the whole list. */
 const keptChanges = 16

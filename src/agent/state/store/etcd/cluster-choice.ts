@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../../../lib/errors.ts'
 import type { Logger } from '../../../../lib/log.ts'
-import { etcdApi } from '../../../../wire/etcd-api.ts'
+import { etcdApi } from '../../../../wire/grpc/etcd-api.ts'
 import type { Connection } from './connection.ts'
 import type { KeySpace } from './key-space.ts'
 import { readRevision } from './requests.ts'

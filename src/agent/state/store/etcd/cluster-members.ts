@@ -1,5 +1,5 @@
 /** The members of etcd and their health, for operators. */
-import { etcdApi } from '../../../../wire/etcd-api.ts'
+import { etcdApi } from '../../../../wire/grpc/etcd-api.ts'
 import { AlarmType } from '../../../../wire/gen/etcd.ts'
 import type { StoreMember } from '../store.ts'
 import type { Connection } from './connection.ts'

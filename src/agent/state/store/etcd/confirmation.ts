@@ -5,7 +5,7 @@
 import { inTime, pause } from '../../../../lib/time/abort.ts'
 import type { Clock, Timer } from '../../../../lib/clock.ts'
 import { MeshError } from '../../../../lib/errors.ts'
-import { etcdApi } from '../../../../wire/etcd-api.ts'
+import { etcdApi } from '../../../../wire/grpc/etcd-api.ts'
 import type { Connection } from './connection.ts'
 import { failure, Refusal } from './errors.ts'
 import type { Feed } from './feed.ts'

@@ -1,5 +1,5 @@
 /** Reads the whole store from etcd, as of one revision. */
-import { etcdApi } from '../../../../wire/etcd-api.ts'
+import { etcdApi } from '../../../../wire/grpc/etcd-api.ts'
 import type { KeyValue } from '../../../../wire/gen/etcd.ts'
 import type { Connection } from './connection.ts'
 import { headIn, type Position } from './history.ts'

@@ -6,7 +6,7 @@
 import { randomBytes } from 'node:crypto'
 import { inTime, pause } from '../../../../lib/time/abort.ts'
 import type { Clock } from '../../../../lib/clock.ts'
-import { etcdApi } from '../../../../wire/etcd-api.ts'
+import { etcdApi } from '../../../../wire/grpc/etcd-api.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import type { Connection } from './connection.ts'
 import { reasonOf, Refusal } from './errors.ts'

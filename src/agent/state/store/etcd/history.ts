@@ -3,7 +3,7 @@
  * the same numbers for other writes. But each write puts a unique id into the key `head`, and between two writes, records change only when
  * their leases expire.
  */
-import { etcdApi } from '../../../../wire/etcd-api.ts'
+import { etcdApi } from '../../../../wire/grpc/etcd-api.ts'
 import type { RangeRequest } from '../../../../wire/gen/etcd.ts'
 import type { Connection } from './connection.ts'
 import { Refusal } from './errors.ts'

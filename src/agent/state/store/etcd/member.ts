@@ -10,10 +10,10 @@ import {
 import { isIP } from 'node:net'
 import { checkServerIdentity, type PeerCertificate } from 'node:tls'
 import { hostOfUrl } from '../../../../lib/net/address.ts'
-import { GrpcClient } from '../../../../wire/grpc-client.ts'
+import { GrpcClient } from '../../../../wire/grpc/grpc-client.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { clientContext } from '../../../../lib/tls/tls-trust.ts'
-import { etcdApi, type Method } from '../../../../wire/etcd-api.ts'
+import { etcdApi, type Method } from '../../../../wire/grpc/etcd-api.ts'
 import { Refusal, understood } from './errors.ts'
 import { readRevision } from './requests.ts'
 

@@ -1,9 +1,9 @@
-/** Writes the block of `up --dns` in /etc/hosts (wire/hosts-file.ts). */
+/** Writes the block of `up --dns` in /etc/hosts (wire/dns/hosts-file.ts). */
 import { spawnSync } from 'node:child_process'
 import { hostsLineTag } from '../../../../lib/dial/imported-names.ts'
 import { overwriteFile, replaceFile } from '../../../../lib/host/replace-file.ts'
-import type { HostNameTable } from '../../../../wire/host-names.ts'
-import { blockBegin, blockEnd, hostsPath, isBlockLine, parseHosts, readHosts } from '../../../../wire/hosts-file.ts'
+import type { HostNameTable } from '../../../../wire/dns/host-names.ts'
+import { blockBegin, blockEnd, hostsPath, isBlockLine, parseHosts, readHosts } from '../../../../wire/dns/hosts-file.ts'
 import { toolEnvironment } from '../installation.ts'
 
 const withoutSpaces = (text: string) => text.replaceAll(/[ \t\r]/g, '')

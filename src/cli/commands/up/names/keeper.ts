@@ -15,8 +15,8 @@ import {
   hostNamesFile,
   type HostNameTable,
   nowhere,
-} from '../../../../wire/host-names.ts'
-import { hostsPath, parseHosts, readHosts } from '../../../../wire/hosts-file.ts'
+} from '../../../../wire/dns/host-names.ts'
+import { hostsPath, parseHosts, readHosts } from '../../../../wire/dns/hosts-file.ts'
 import type { Settings } from '../host.ts'
 import { toolEnvironment } from '../installation.ts'
 import { withBlock, writeHosts } from './hosts-block.ts'

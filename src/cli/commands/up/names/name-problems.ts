@@ -1,9 +1,9 @@
 /** Checks the names of `up --dns` at once, for `up`, `import`, `status` and `check`. The agent's result can be half a minute old. */
 import { namesFaultCause, namesProblem } from '../../../../agent/operations/diagnostics/names-problems.ts'
 import { checkNames } from '../../../../proxy/capture/names-check.ts'
-import type { NamesFault } from '../../../../wire/host-names.ts'
-import { hostWideNames, type ImportRow, isShared } from '../../../../wire/imports.ts'
-import type { StatusProblem } from '../../../../wire/status.ts'
+import type { NamesFault } from '../../../../wire/dns/host-names.ts'
+import { hostWideNames, type ImportRow, isShared } from '../../../../wire/sharing/imports.ts'
+import type { StatusProblem } from '../../../../wire/views/status.ts'
 import { localProblem } from '../../../local-problem.ts'
 import type { Host } from '../host.ts'
 import { conflictText, readRoutes } from './redirection.ts'

@@ -10,7 +10,7 @@ import type { ServerAddress } from '../../../../../src/agent/apis/client/link/di
 import { startNodePort, type NodePortOptions } from '../../../../../src/agent/mesh/members/node-port.ts'
 import { systemClock } from '../../../../../src/lib/clock.ts'
 import { createLogger, silentLogger } from '../../../../../src/lib/log.ts'
-import { type Greeting, nodeProtocol } from '../../../../../src/wire/node-link.ts'
+import { type Greeting, nodeProtocol } from '../../../../../src/wire/cluster/node-link.ts'
 import { FakeClock } from '../../../../support/fake-clock.ts'
 import { startRelay } from '../../../../support/network/relay.ts'
 import { startSlowLink } from '../../../../support/network/slow-link.ts'

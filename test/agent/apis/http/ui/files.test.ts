@@ -2,7 +2,7 @@
 import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
-import { viewsPath } from '../../../../../src/wire/ui-views.ts'
+import { viewsPath } from '../../../../../src/wire/views/ui-views.ts'
 import { agentWithHttp } from '../../../../support/scenes/agent-parts.ts'
 import { call, cliPath } from '../../../../support/processes.ts'
 

@@ -4,7 +4,7 @@ import t from 'tap'
 import { silentLogger, startAgent } from '../../../../../src/index.ts'
 import { views } from '../../../../../src/agent/apis/http/ui/views.ts'
 import type { WhyReport } from '../../../../../src/mesh/explain/why-report.ts'
-import { viewsPath, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../../src/wire/ui-views.ts'
+import { viewsPath, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../../src/wire/views/ui-views.ts'
 import { call } from '../../../../support/processes.ts'
 import { twoTeams } from '../../../../support/scenes/two-teams.ts'
 

@@ -1,7 +1,7 @@
 // What the agent does for the web UI: views, previews, and check-and-set of tokens and policies.
 import t from 'tap'
-import { statusPath, type Status } from '../../../../../src/wire/status.ts'
-import { viewsPath, type MeshView, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../../src/wire/ui-views.ts'
+import { statusPath, type Status } from '../../../../../src/wire/views/status.ts'
+import { viewsPath, type MeshView, type ServiceRow, type ViewsAnswer, type WhatIfAnswer } from '../../../../../src/wire/views/ui-views.ts'
 import { call } from '../../../../support/processes.ts'
 import { severalServers } from '../../../../support/scenes/several-servers.ts'
 import { paymentIntentions, rootToken, startShop } from '../../../../ui/shop-scene.ts'

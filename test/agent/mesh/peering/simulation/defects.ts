@@ -3,7 +3,7 @@
  * messages on the wire, as if the receiving cluster had the bug.
  */
 import { ExportedService, ReplicationMessage } from '../../../../../src/wire/gen/peerstream.ts'
-import { typeUrls } from '../../../../../src/wire/peer-stream.ts'
+import { typeUrls } from '../../../../../src/wire/peering/peer-stream.ts'
 import type { Passing } from './network.ts'
 
 export interface Defect {

@@ -5,7 +5,7 @@
  */
 import { silenceMs } from '../../../../../src/agent/mesh/peering/session-state.ts'
 import type { WatchBatch } from '../../../../../src/agent/state/store/store.ts'
-import { typeUrls } from '../../../../../src/wire/peer-stream.ts'
+import { typeUrls } from '../../../../../src/wire/peering/peer-stream.ts'
 import type { Cluster, Process } from './cluster.ts'
 import { ExportHistory } from './export-history.ts'
 import type { Network, Passing } from './network.ts'

@@ -8,7 +8,7 @@ import type { Link, StreamHandler } from '../../../../../src/agent/mesh/peering/
 import type { Status } from '../../../../../src/agent/mesh/peering/session-state.ts'
 import type { PeerTransport, Target } from '../../../../../src/agent/mesh/peering/transport.ts'
 import { ReplicationMessage, type ExchangeSecretRequest } from '../../../../../src/wire/gen/peerstream.ts'
-import { grpcCodes, peerStreamService } from '../../../../../src/wire/peer-stream.ts'
+import { grpcCodes, peerStreamService } from '../../../../../src/wire/peering/peer-stream.ts'
 import type { Dice } from './dice.ts'
 import { Pipe, type Piece } from './pipe.ts'
 import type { Timeline } from './timeline.ts'

@@ -3,7 +3,7 @@
  * that arrived.
  */
 import type { ReplicationMessage } from '../../../../../src/wire/gen/peerstream.ts'
-import { messageLimits, typeUrls } from '../../../../../src/wire/peer-stream.ts'
+import { messageLimits, typeUrls } from '../../../../../src/wire/peering/peer-stream.ts'
 import type { Passing, Side, Stream } from './network.ts'
 
 /** Resources that wait for room are sent in their latest state only, so never more than this is handed to the transport. */

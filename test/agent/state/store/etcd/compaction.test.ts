@@ -9,7 +9,7 @@ import { KeySpace } from '../../../../../src/agent/state/store/etcd/key-space.ts
 import { put, readRevision } from '../../../../../src/agent/state/store/etcd/requests.ts'
 import { systemClock } from '../../../../../src/lib/clock.ts'
 import { silentLogger } from '../../../../../src/lib/log.ts'
-import { etcdApi } from '../../../../../src/wire/etcd-api.ts'
+import { etcdApi } from '../../../../../src/wire/grpc/etcd-api.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../../support/etcd.ts'
 import { FakeClock } from '../../../../support/fake-clock.ts'
 

@@ -7,7 +7,7 @@ import { readRevision } from '../../../../../src/agent/state/store/etcd/requests
 import type { Op, Store } from '../../../../../src/agent/state/store/store.ts'
 import { systemClock } from '../../../../../src/lib/clock.ts'
 import { silentLogger } from '../../../../../src/lib/log.ts'
-import { etcdApi } from '../../../../../src/wire/etcd-api.ts'
+import { etcdApi } from '../../../../../src/wire/grpc/etcd-api.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../../support/etcd.ts'
 import { startRelay } from '../../../../support/network/relay.ts'
 import { eventually } from '../../../../support/until.ts'

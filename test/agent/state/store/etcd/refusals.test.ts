@@ -4,7 +4,7 @@ import t from 'tap'
 import { openEtcdStore } from '../../../../../src/agent/state/store/etcd/etcd-store.ts'
 import { messageOf } from '../../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../../src/lib/log.ts'
-import { etcdApi } from '../../../../../src/wire/etcd-api.ts'
+import { etcdApi } from '../../../../../src/wire/grpc/etcd-api.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../../support/etcd.ts'
 
 const logger = silentLogger()

@@ -7,7 +7,7 @@ import { openEtcdStore, type EtcdStoreOptions } from '../../../../../src/agent/s
 import { storeLimits, type FloorRule, type Op, type Store, type WatchEvent } from '../../../../../src/agent/state/store/store.ts'
 import { systemClock } from '../../../../../src/lib/clock.ts'
 import { createLogger, silentLogger } from '../../../../../src/lib/log.ts'
-import { etcdApi } from '../../../../../src/wire/etcd-api.ts'
+import { etcdApi } from '../../../../../src/wire/grpc/etcd-api.ts'
 import { skipWithoutEtcd, startEtcd } from '../../../../support/etcd.ts'
 import { startRelay } from '../../../../support/network/relay.ts'
 import { eventually } from '../../../../support/until.ts'

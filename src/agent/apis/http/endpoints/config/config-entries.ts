@@ -20,7 +20,7 @@ import { restrictionNotes } from '../../../../../mesh/validation/restrictions.ts
 import { shownEntry } from '../../../../state/catalog/entries/edge-sources.ts'
 import { readTogether } from '../../../../state/catalog/tables/read-set.ts'
 import { blockingRead } from '../../blocking.ts'
-import { encodeConfigEntry } from '../../../../../wire/config-entry-json.ts'
+import { encodeConfigEntry } from '../../../../../wire/views/config-entry-json.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { badRequest } from '../../errors.ts'

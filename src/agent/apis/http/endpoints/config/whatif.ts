@@ -11,7 +11,7 @@ import { EntrySet, readEntry, type EntryName } from '../../../../../mesh/validat
 import type { CallEnds, Outcome } from '../../../../../mesh/explain/outcome.ts'
 import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../../../mesh/explain/what-if.ts'
 import { shown } from '../../../../../mesh/names/service-name.ts'
-import type { OutcomeJson, WhatIfAnswer } from '../../../../../wire/ui-views.ts'
+import type { OutcomeJson, WhatIfAnswer } from '../../../../../wire/views/ui-views.ts'
 import { badRequest } from '../../errors.ts'
 import { handlerDemands } from '../../needs.ts'
 import { json } from '../../reply.ts'

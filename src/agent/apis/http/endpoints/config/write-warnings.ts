@@ -15,9 +15,9 @@ import type { Call } from '../../route.ts'
 import { groupNotes } from './group-notes.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { hostSource, sourceAddressMeta } from '../../../../../mesh/catalog/source-address.ts'
-import { proxyKey } from '../../../../../wire/traffic-report.ts'
+import { proxyKey } from '../../../../../wire/proxies/traffic-report.ts'
 import type { ProxyReports } from '../../../../mesh/traffic/proxy-reports.ts'
-import { lacksHostSource } from '../../../../../wire/proxy-capabilities.ts'
+import { lacksHostSource } from '../../../../../wire/snapshots/proxy-capabilities.ts'
 
 interface Source {
   tables: Tables

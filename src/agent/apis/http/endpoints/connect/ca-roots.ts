@@ -1,6 +1,6 @@
 /** /v1/isthmus/ca: rotates the CA's root or drops compromised roots, and reports the peers, hosts and proxies that lack the new roots. */
 import { defaultPartition } from '../../../../../mesh/names/partition-name.ts'
-import type { AccessReport } from '../../../../../wire/access-report.ts'
+import type { AccessReport } from '../../../../../wire/sharing/access-report.ts'
 import {
   DropRequest,
   dropRootsPath,
@@ -9,7 +9,7 @@ import {
   type RootChange,
   type KeyReplacement,
   replaceKeysPath,
-} from '../../../../../wire/ca-api.ts'
+} from '../../../../../wire/cluster/ca-api.ts'
 import { renewalWarning } from '../../../../identity/ca/issuer.ts'
 import { isDialer } from '../../../../mesh/peering/peer-streams.ts'
 import { absentParties, reportRoots, partitionsOf } from '../../access/roots.ts'

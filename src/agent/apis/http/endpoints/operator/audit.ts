@@ -1,7 +1,7 @@
 /** GET /v1/isthmus/audit: reads the audit log. */
 import { managementAuthorizer } from '../../../../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../../../../mesh/acl/permission.ts'
-import { auditPath, type AuditRecord } from '../../../../../wire/audit.ts'
+import { auditPath, type AuditRecord } from '../../../../../wire/views/audit.ts'
 import { subjects } from '../../../../state/audit/subjects.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'

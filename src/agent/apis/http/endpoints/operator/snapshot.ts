@@ -6,7 +6,7 @@
 import { pipeline } from 'node:stream'
 import { commandsIn, plainText } from '../../../../../lib/text/advice.ts'
 import { isHostOfUp } from '../../../../../mesh/catalog/single-host.ts'
-import type { RestoreReport } from '../../../../../wire/access-report.ts'
+import type { RestoreReport } from '../../../../../wire/sharing/access-report.ts'
 import { watchFiles } from '../../access/restored-files.ts'
 import { watchRestore } from '../../access/restore.ts'
 import { isEarlierCommand } from '../../earlier-command.ts'

@@ -5,7 +5,7 @@ import { cutOffMs } from '../../../../state/catalog/tables/table-feed.ts'
 import { json } from '../../reply.ts'
 import { type Call, type Route, route, type CommonCall } from '../../route.ts'
 import { needsNothing } from '../../needs.ts'
-import { internalApi } from '../../../../../wire/internal-api.ts'
+import { internalApi } from '../../../../../wire/proxies/internal-api.ts'
 
 type Asked = Pick<Call, 'agent'>
 

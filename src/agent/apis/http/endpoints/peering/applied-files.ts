@@ -18,9 +18,9 @@ import {
   historyPath,
   importEditPath,
   openItemsPath,
-} from '../../../../../wire/apply.ts'
-import { claimHeaders } from '../../../../../wire/audit.ts'
-import type { ShareResult } from '../../../../../wire/shares.ts'
+} from '../../../../../wire/sharing/apply.ts'
+import { claimHeaders } from '../../../../../wire/views/audit.ts'
+import type { ShareResult } from '../../../../../wire/sharing/shares.ts'
 import { ownApi } from '../../../../operations/apply/own-api.ts'
 import { currentActor } from '../../../../state/lib/actor.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'

@@ -15,9 +15,9 @@ import {
   type GuestList,
   type GuestResult,
   type GuestView,
-} from '../../../../../wire/guests.ts'
-import { guestInstructions } from '../../../../../wire/guest-instructions.ts'
-import type { ShareRow } from '../../../../../wire/shares.ts'
+} from '../../../../../wire/sharing/guests.ts'
+import { guestInstructions } from '../../../../../wire/sharing/guest-instructions.ts'
+import type { ShareRow } from '../../../../../wire/sharing/shares.ts'
 import { guestsOf } from '../../../../state/catalog/guest-list.ts'
 import { guestUrl } from '../../../../state/catalog/guest-urls.ts'
 import { describeCertificate } from '../../../../mesh/peering/guest-certificates.ts'

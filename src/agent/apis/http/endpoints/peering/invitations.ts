@@ -16,7 +16,7 @@ import {
   PartnerUpdate,
   decodeInvitation,
   type InviteResult,
-} from '../../../../../wire/invitation.ts'
+} from '../../../../../wire/sharing/invitation.ts'
 import { wanAddress } from '../../../../../mesh/catalog/service.ts'
 import { currentActor } from '../../../../state/lib/actor.ts'
 import { tokenNotes } from '../../../../mesh/peering/ways.ts'

@@ -1,4 +1,4 @@
-/** Serves the access rules of a service to a holder of its certificate, without a token (wire/access-rules.ts). */
+/** Serves the access rules of a service to a holder of its certificate, without a token (wire/proxies/access-rules.ts). */
 import { hash, verify, X509Certificate } from 'node:crypto'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { isTrustedChain } from '../../../../../lib/tls/certificate-chain.ts'
@@ -6,7 +6,13 @@ import { certificateBlocks } from '../../../../../lib/tls/pem.ts'
 import { parseSpiffeId } from '../../../../../mesh/names/spiffe.ts'
 import { resourceKey } from '../../../../../mesh/plan/plan.ts'
 import { isRevoked } from '../../../../../mesh/snapshot/revoked-certificates.ts'
-import { accessRulesLimits, accessRulesPath, AccessRulesRequest, ServiceRules, signedText } from '../../../../../wire/access-rules.ts'
+import {
+  accessRulesLimits,
+  accessRulesPath,
+  AccessRulesRequest,
+  ServiceRules,
+  signedText,
+} from '../../../../../wire/proxies/access-rules.ts'
 import { badRequest } from '../../errors.ts'
 import { parseJson } from '../../json.ts'
 import { needsNothing } from '../../needs.ts'

@@ -2,7 +2,7 @@
  * Receives a proxy's confirmation that it has applied a change. The `:ask` path parameter is a secret that the proxy got on its snapshot
  * stream, so even a deregistered proxy can confirm.
  */
-import { serverApi } from '../../../../../wire/server-link.ts'
+import { serverApi } from '../../../../../wire/cluster/server-link.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { type Call, route } from '../../route.ts'

@@ -1,8 +1,8 @@
 /** Gives an ingress or API gateway the private key of an inline-certificate that one of its listeners uses. */
 import { MeshError } from '../../../../../lib/errors.ts'
 import { encode } from '../../../../../lib/shape.ts'
-import { proxyNode } from '../../../../../wire/internal-api.ts'
-import { KeyRequest, KeyResponse } from '../../../../../wire/edge-keys.ts'
+import { proxyNode } from '../../../../../wire/proxies/internal-api.ts'
+import { KeyRequest, KeyResponse } from '../../../../../wire/proxies/edge-keys.ts'
 import { permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'

@@ -2,12 +2,12 @@
 import { anonymousAccessorId } from '../../../../../mesh/acl/authorizer.ts'
 import { clientOnlyService } from '../../../../../mesh/catalog/client-only.ts'
 import { podCheck } from '../../../../../mesh/catalog/kubernetes.ts'
-import type { RefusedProxy } from '../../../../../wire/traffic-report.ts'
+import type { RefusedProxy } from '../../../../../wire/proxies/traffic-report.ts'
 import { askedNode } from '../../asked-agent.ts'
 import type { Call } from '../../route.ts'
 import { isStillAllowed } from '../../while-allowed.ts'
 import { nodeMark, tokenMark } from '../../../../identity/ca/revocation.ts'
-import { relayedProcess } from '../../../../../wire/internal-api.ts'
+import { relayedProcess } from '../../../../../wire/proxies/internal-api.ts'
 
 /** When a client agent crashes, its streams close just before the server notices the loss of the agent. */
 const agentLossMs = 200

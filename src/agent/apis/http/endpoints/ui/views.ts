@@ -3,7 +3,7 @@
  * version.
  */
 import { MeshError } from '../../../../../lib/errors.ts'
-import { blockedViews, maxViews, parseAsked, viewsPath, type ViewName } from '../../../../../wire/ui-views.ts'
+import { blockedViews, maxViews, parseAsked, viewsPath, type ViewName } from '../../../../../wire/views/ui-views.ts'
 import type { Tables } from '../../../../state/catalog/tables/tables.ts'
 import { waitParams } from '../../blocking.ts'
 import { badRequest, errorReply } from '../../errors.ts'

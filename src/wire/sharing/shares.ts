@@ -1,0 +1,123 @@
+/**
+ * The request and response bodies of /v1/isthmus/shares. A share is an export to a peer plus an intention for its caller. On the wire,
+ * request fields are in upper camel case.
+ */
+import * as z from 'zod'
+import { duration } from '../../lib/shape.ts'
+import { Quota } from '../../mesh/config/quotas.ts'
+import type { Diffed } from '../../mesh/sharing/differences.ts'
+import type { AccessReport } from './access-report.ts'
+import { type ShareState, hasExpired } from '../../mesh/sharing/share-state.ts'
+
+export const sharesPath = '/v1/isthmus/shares'
+
+const names = z.array(z.string().min(1).max(256)).max(50).default([])
+
+/** The body of a DELETE. Empty `services` means all services. Empty `callers` and `peers` means every peer. */
+export const UnshareRequest = z.object({
+  services: names,
+  /** Callers as `SERVICE@PEER`, such as `web@east` or `*@east`. */
+  callers: names,
+  peers: names,
+  dryRun: z.boolean().optional(),
+})
+
+/** The body of a PUT, with the terms of the share (`ShareTerms`). */
+export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
+  paths: names,
+  methods: names,
+  ttlMs: duration('TTL').optional(),
+  limits: Quota.optional(),
+  replace: z.boolean().optional(),
+  replaceRequests: z.boolean().optional(),
+  /** Refuses the request if one of its shares has ended, so that a change of terms cannot undo a concurrent revocation. */
+  mustBeActive: z.boolean().optional(),
+  members: names,
+  hostHeader: z.string().optional(),
+  forwardCerts: z.boolean().optional(),
+  /** Peers whose suspension is lifted (mesh/sharing/suspension.ts). Such a request has no services or callers. */
+  resume: names,
+})
+
+export type ShareRequest = z.infer<typeof ShareRequest>
+
+/** The response to a PUT or DELETE. */
+export interface ShareResult extends Diffed {
+  Warnings: string[]
+  /** The words of the commands in `Warnings` (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
+  /** The services, callers and peers of a DELETE for which nothing was revoked. */
+  Unmatched?: string[]
+  /** After a DELETE: set if a caller that it names can still call. `Access.Open` says how. */
+  IsStillOpen?: boolean
+  /** After a DELETE: the apps of `share --app` that it has left without a share. */
+  UnsharedApps?: { Name: string; Node: string }[]
+  /** After a PUT: the URLs at which guests call the services. */
+  URLs?: string[]
+  /** After a PUT: set if it replaced terms that allowed calls. Those terms may be wider than the new ones. */
+  ReplacesTerms?: boolean
+  /** Absent after a dry run, and after a PUT that changes nothing. */
+  Access?: AccessReport | undefined
+}
+
+/** A row of the response to GET. */
+export interface ShareRow {
+  Service: string
+  Peer: string
+  /** Empty for an export without an intention. */
+  Caller: string
+  /** Earlier servers do not send it: use `shareStateOf`. */
+  State?: ShareState
+  /** For display: `all`, `none`, `denied`, `expired at …`, or the requests that pass. */
+  Access: string
+  /** `Access` without the names of other services, to show to the partner. Set if the access depends on the route. */
+  PartnerAccess?: string | undefined
+  /** The other services to which the calls are routed or fail over. */
+  Targets?: string[] | undefined
+  /** True for an exported share whose routes let no call through. */
+  IsBlocked?: boolean | undefined
+  /** True if a proxy lets calls through that `Access` excludes. The first note names it. */
+  IsUnenforced?: boolean | undefined
+  /** Sentences about shared calls that are refused, and about terms that are not enforced. */
+  Notes?: string[] | undefined
+  Exported: boolean
+  /** When the share expires or expired, in RFC 3339; empty for never. */
+  ExpiresAt: string
+  /** Whether the share has expired although `ExpiresAt` is in the future, because a server's clock was ahead. */
+  ExpiredEarly?: boolean | undefined
+  /** How to renew or extend the share. Absent if it has no expiry, or if the caller is denied. */
+  Renewal?: string | undefined
+  /** The words of the command with which `Renewal` ends, and of those in `Notes` (lib/text/advice.ts). */
+  Command?: string[] | undefined
+  Commands?: string[][] | undefined
+  /**
+   * The allowed paths and methods in the form that PUT accepts; for an expired share, the ones that a renewal would allow. Absent if they
+   * cannot express the share's rules.
+   */
+  Paths?: string[] | undefined
+  Methods?: string[] | undefined
+  Limits: string
+  RequestsPerSecond?: number | undefined
+  RequestsMaxBurst?: number | undefined
+  MaxConcurrentRequests?: number | undefined
+  /** The limits for all callers of the peer together. */
+  PeerLimits: string
+  /** The members of the service that are exported to the peer. They have no rows of their own. */
+  Members?: string[] | undefined
+  /** The Host that the app gets from all callers. */
+  HostHeader?: string | undefined
+  /** The sameness group that the intention names instead of the peer. For an export without an intention, the one that it names. */
+  Group?: string | undefined
+  /** The Kubernetes resource that defines the intention, in the form that kubectl accepts. */
+  Resource?: string | undefined
+  /** Set if the row is not a share, but a notice that Kubernetes resources cannot share the service with the peer. */
+  Suspension?: { Text: string; Advice: string } | undefined
+}
+
+/** An earlier server sends no `State`, so its `Access` is read instead. */
+export function shareStateOf({ State, Suspension, Caller, Access }: ShareRow): ShareState {
+  if (State) return State
+  if (Suspension) return 'suspended'
+  if (Caller === '') return 'export-only'
+  return hasExpired({ action: 'deny', description: Access }) ? 'expired' : Access === 'denied' ? 'denied' : 'active'
+}

@@ -7,7 +7,7 @@ import { join, relative, resolve, sep } from 'node:path'
 import { build } from 'esbuild'
 import { bundling } from './bundling.js'
 
-const agent = ['agent/agent.js', 'cli/commands/agent/offline-snapshot.js']
+const agent = ['agent/agent.js', 'cli/commands/cluster/agent/offline-snapshot.js']
 const dev = [
   'cli/commands/dev/clusters.js',
   'cli/commands/dev/walkthrough.js',
@@ -20,8 +20,13 @@ const otherCommands = own => (importer, path) => importer === 'cli/commands.js' 
 /** Whether a bundle leaves out a module that is imported on demand. A process keeps the whole text of its bundle in memory. */
 const leavesOut = {
   agent: () => false,
-  server: otherCommands(['cli/commands/agent/agent.js']),
-  proxy: otherCommands(['cli/commands/sidecar.js', 'cli/commands/gateway.js', 'cli/commands/run.js', 'cli/commands/pod-proxy.js']),
+  server: otherCommands(['cli/commands/cluster/agent/agent.js']),
+  proxy: otherCommands([
+    'cli/commands/proxies/sidecar.js',
+    'cli/commands/proxies/gateway.js',
+    'cli/commands/proxies/run.js',
+    'cli/commands/kubernetes/pod-proxy.js',
+  ]),
   commands: (_, path) => [...agent, ...dev, ...proxies, ...kubernetes].includes(path),
   supervisor: () => false,
 }
@@ -102,7 +107,7 @@ export async function buildProgram(dist, commit) {
   // The worker thread of `isthmus load` needs a file of its own.
   const thread = build({
     ...bundling,
-    entryPoints: [join(source, 'cli', 'commands', 'load', 'arrivals-thread.js')],
+    entryPoints: [join(source, 'cli', 'commands', 'diagnostics', 'load', 'arrivals-thread.js')],
     outdir: join(bin, 'program'),
     format: 'cjs',
     logOverride: { 'empty-import-meta': 'silent' },

@@ -498,7 +498,7 @@ t.test('every source file is reached from an entry', t => {
         'src/index.ts',
         'src/cli/launcher.ts',
         'src/cli/main.ts',
-        'src/cli/commands/load/arrivals-thread.ts',
+        'src/cli/commands/diagnostics/load/arrivals-thread.ts',
         'src/cli/commands/up/supervisor-main.ts',
         'src/in-process/register.ts',
         'src/in-process/child-hook.ts',

@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { parseArgs } from 'node:util'
 import { setFlagsFromString } from 'node:v8'
-import { openLoop } from '../../src/cli/commands/load/loops.ts'
+import { openLoop } from '../../src/cli/commands/diagnostics/load/loops.ts'
 import { moveTo } from '../machine/programs.ts'
 import { progress } from '../machine/progress.ts'
 import { scratchDirectory } from '../machine/scratch.ts'

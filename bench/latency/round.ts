@@ -1,8 +1,8 @@
 /** Measures one contender once: starts new proxies, sends one request, and then applies the load. */
 import { spawnSync } from 'node:child_process'
-import { Connection, type Target } from '../../src/cli/commands/load/connection.ts'
-import type { Latency } from '../../src/cli/commands/load/recorder.ts'
-import { openLoop } from '../../src/cli/commands/load/loops.ts'
+import { Connection, type Target } from '../../src/cli/commands/diagnostics/load/connection.ts'
+import type { Latency } from '../../src/cli/commands/diagnostics/load/recorder.ts'
+import { openLoop } from '../../src/cli/commands/diagnostics/load/loops.ts'
 import { cpuMicros, residentBytes } from '../machine/process.ts'
 import { started } from '../machine/programs.ts'
 import type { Contender, Ground } from '../path/pair.ts'

@@ -4,7 +4,7 @@
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import type { LoadReport } from '../../src/cli/commands/load/recorder.ts'
+import type { LoadReport } from '../../src/cli/commands/diagnostics/load/recorder.ts'
 import { dist, runOn, which } from '../machine/programs.ts'
 
 export interface Loaded {

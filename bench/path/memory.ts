@@ -4,7 +4,7 @@
  */
 import { connect, type Socket } from 'node:net'
 import { messageOf } from '../../src/lib/errors.ts'
-import { ResponseReader } from '../../src/cli/commands/load/response-reader.ts'
+import { ResponseReader } from '../../src/cli/commands/diagnostics/load/response-reader.ts'
 import { residentBytes } from '../machine/process.ts'
 import { wholly } from '../machine/scratch.ts'
 import { fieldOf, type Wish as FieldWish } from './contenders.ts'

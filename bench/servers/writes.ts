@@ -1,8 +1,8 @@
 /** Writes keys of the KV store with a number of writers, spread over the servers of a cluster. Each write has a new value. */
 import type { Cluster } from '../../test/servers/clusters.ts'
 import type { HostedProcess } from '../../test/servers/hosts.ts'
-import { Connection } from '../../src/cli/commands/load/connection.ts'
-import { Samples, type Latency } from '../../src/cli/commands/load/recorder.ts'
+import { Connection } from '../../src/cli/commands/diagnostics/load/connection.ts'
+import { Samples, type Latency } from '../../src/cli/commands/diagnostics/load/recorder.ts'
 import { cpuMicros } from '../machine/process.ts'
 
 export interface Writes {

@@ -8,7 +8,7 @@ import type { StatusProblem } from '../wire/views/status.ts'
 import { indexOf, nextIndex } from './blocking-query.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import type { RequestPath } from '../wire/api/api.ts'
-import { keyPath, longFlags, typedKey, unquotedFlags, type KvView } from './commands/kv/api.ts'
+import { keyPath, longFlags, typedKey, unquotedFlags, type KvView } from './commands/catalog/kv/api.ts'
 
 /** The fields have the same names as the flags of `isthmus watch` and the keys of `watches` in an agent's configuration. */
 export interface WatchParameters {

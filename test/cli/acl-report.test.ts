@@ -1,6 +1,6 @@
 // What an operator reads before ACLs are enforced.
 import t from 'tap'
-import { reportSince, reportText } from '../../src/cli/commands/acl/report.ts'
+import { reportSince, reportText } from '../../src/cli/commands/access/acl/report.ts'
 import type { AclReport } from '../../src/wire/api/acl.ts'
 
 const nowMs = Date.parse('2026-01-02T00:00:00.000Z')

@@ -9,7 +9,7 @@ const sourcesOf = (bundle: string) =>
 
 const unwanted = {
   commands: /agent\/server-agent|proxy\/proxy-base|grpc-js/,
-  proxy: /src\/agent\/agent\.ts|commands\/kv|grpc-js|lmdb/,
+  proxy: /src\/agent\/agent\.ts|commands\/catalog\/kv|grpc-js|lmdb/,
   server: /proxy\/proxy-base|commands\/up\/up/,
   supervisor: /commander|pino|api-client|commands\/up\/(?:up|host)\.ts/,
   agent: /zod\/v4\/locales\/de/,

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { ConfiguredWatches } from '../../src/cli/commands/agent/configured-watches.ts'
+import { ConfiguredWatches } from '../../src/cli/commands/cluster/agent/configured-watches.ts'
 import { processContext } from '../../src/cli/context.ts'
 import { createLogger } from '../../src/lib/log.ts'
 import { severalServers } from '../support/scenes/several-servers.ts'

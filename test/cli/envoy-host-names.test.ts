@@ -1,6 +1,6 @@
 // Envoy accepts only IP addresses for sinks and listeners.
 import t from 'tap'
-import { resolveHostNames } from '../../src/cli/commands/connect/envoy-host-names.ts'
+import { resolveHostNames } from '../../src/cli/commands/proxies/connect/envoy-host-names.ts'
 import { CachingResolver } from '../../src/lib/dial/resolver.ts'
 
 const at = (address: string) => ({ address: { socket_address: { address } } })

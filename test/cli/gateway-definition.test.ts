@@ -1,6 +1,6 @@
 // A gateway on all addresses stores no address, which DHCP or a container engine could outdate.
 import t from 'tap'
-import { gatewayDefinition } from '../../src/cli/commands/gateway.ts'
+import { gatewayDefinition } from '../../src/cli/commands/proxies/gateway.ts'
 import { checkedNode } from '../../src/agent/state/catalog/catalog.ts'
 import { nodeServiceOf } from '../../src/mesh/catalog/registration.ts'
 import { lanAddress, listenAddress, wanAddress } from '../../src/mesh/catalog/service.ts'

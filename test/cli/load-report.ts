@@ -1,5 +1,5 @@
 // Runs `isthmus load` against a port on loopback, and returns its JSON report.
-import type { LoadReport } from '../../src/cli/commands/load/recorder.ts'
+import type { LoadReport } from '../../src/cli/commands/diagnostics/load/recorder.ts'
 import { isthmus } from './harness.ts'
 
 export async function load(port: number, flags: string, path = '/'): Promise<LoadReport> {

@@ -49,7 +49,7 @@ const printedAsIs = `
   agent/apis/http/endpoints/agent/agent.ts agent/apis/http/endpoints/connect/intentions.ts api-client/default-agent.ts mesh/catalog/registration.ts
   mesh/explain/entry-with-source.ts wire/sharing/invitation.ts wire/cluster/join-token.ts`
 const advising = [
-  ...['agent', 'api-client', 'cli/commands/check', 'kubernetes/adoption', 'lib', 'mesh', 'wire'].map(path => `src/${path}`),
+  ...['agent', 'api-client', 'cli/commands/diagnostics/check', 'kubernetes/adoption', 'lib', 'mesh', 'wire'].map(path => `src/${path}`),
   ...printedAsIs.match(/\S+/g)!.map(path => `:!src/${path}`),
 ]
 

@@ -4,7 +4,7 @@
 import { createHmac } from 'node:crypto'
 import { connect } from 'node:net'
 import t from 'tap'
-import type { ProbeReport } from '../../../src/cli/commands/why/probe.ts'
+import type { ProbeReport } from '../../../src/cli/commands/diagnostics/why/probe.ts'
 import { keySet, signingKey, startKeyServer } from '../../support/key-server.ts'
 import { call, until, type ClusterProcess } from '../../support/processes.ts'
 import { eastName, startTwoClusters, westName } from '../../support/scenes/two-clusters.ts'

@@ -4,7 +4,7 @@ import { readListing } from '../../../agent/operations/apply/read-files.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { printNotes } from '../../known-names.ts'
-import { absolutePath, isSameTarget, printApplied, readAndWarn, requestApply } from '../apply.ts'
+import { absolutePath, isSameTarget, printApplied, readAndWarn, requestApply } from '../sharing/apply.ts'
 import type { Phases, Up } from './step.ts'
 
 /** EX_TEMPFAIL of sysexits.h: the host runs, but an item of its file is not applied. scripts/release/hooks.sh tests for it. */

@@ -2,7 +2,7 @@
 import { hasReason } from '../../../api-client/errors.ts'
 import { dialSteps, messageOf } from '../../../lib/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { accept, readInvitation } from '../invite.ts'
+import { accept, readInvitation } from '../peering/invite.ts'
 import { digest } from './installation.ts'
 import type { Phases, Up } from './step.ts'
 import { sudoAdvice } from './unit-environment.ts'

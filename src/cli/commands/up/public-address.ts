@@ -6,7 +6,7 @@ import { apiPath } from '../../../api-client/api-path.ts'
 import type { ServiceNodeJson } from '../../../wire/api/catalog.ts'
 import type { CliContext } from '../../context.ts'
 import { poll } from '../../poll.ts'
-import { listedOnce } from '../check/result.ts'
+import { listedOnce } from '../diagnostics/check/result.ts'
 import type { Host, Settings } from './host.ts'
 import type { Phases, Up } from './step.ts'
 

@@ -5,7 +5,7 @@ import type { StoreLayer } from '../../../../src/agent/state/store/store-layer.t
 import { refusalLimits, RefusedProxies } from '../../../../src/agent/mesh/traffic/refused-proxies.ts'
 import { serverProblems } from '../../../../src/agent/operations/diagnostics/server-problems.ts'
 import { WriteFailures } from '../../../../src/agent/mesh/traffic/write-failures.ts'
-import { doubtForeignAnswer } from '../../../../src/cli/commands/why/probe.ts'
+import { doubtForeignAnswer } from '../../../../src/cli/commands/diagnostics/why/probe.ts'
 import { Closing } from '../../../../src/lib/closing.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'

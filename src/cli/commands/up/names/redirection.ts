@@ -6,7 +6,7 @@ import { spawnSync } from 'node:child_process'
 import { UserError } from '../../../../lib/user-error.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { captureAddress, capturePorts, virtualNetwork } from '../../../../mesh/plan/transparent.ts'
-import { synAck } from '../../connect/redirect-rules.ts'
+import { synAck } from '../../proxies/connect/redirect-rules.ts'
 import { toolEnvironment } from '../installation.ts'
 
 /** 240.0.0.0/4 without 255.0.0.0/8, which has the broadcast address and no virtual ones. */

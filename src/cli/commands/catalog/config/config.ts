@@ -1,0 +1,179 @@
+/** `isthmus config`: reads, writes and deletes config entries. */
+import type { Command } from 'commander'
+import { apiPath } from '../../../../api-client/api-path.ts'
+import { warnOf } from '../../../../api-client/client.ts'
+import { doing } from '../../../../api-client/errors.ts'
+import { UserError } from '../../../../lib/user-error.ts'
+import { readText } from '../../../../lib/host/user-input.ts'
+import { agentCommand, say, wholeNumber, type AgentCall } from '../../../command.ts'
+import { withFlags } from '../../../with-flags.ts'
+import { readEntries } from './documents.ts'
+import type { CliContext } from '../../../context.ts'
+import { withCommands } from '../../../../lib/text/advice.ts'
+import { readCommandsHeader } from '../../../../lib/text/commands-header.ts'
+import { field, parseDocument } from '../../../../lib/text/document.ts'
+import { isMissing, KnownNames, printNotes } from '../../../known-names.ts'
+import { warnOfDetached } from '../../../detached-proxies.ts'
+import { withNextStep } from '../../../../api-client/next-steps.ts'
+import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
+import { parseConfigEntry } from '../../../../mesh/config/config-entry.ts'
+import { partitionOfEntry } from '../../../../mesh/config/entry-partition.ts'
+
+interface CasFlags {
+  cas?: boolean
+  modifyIndex?: number
+  partition?: string
+}
+
+export function registerConfig(program: Command, context: CliContext): void {
+  const config = program.command('config').description('Read and write config entries')
+  registerWrite(config, context)
+  registerDelete(config, context)
+  agentCommand<{ kind?: string; name?: string }>(config, 'read', 'Show one config entry as JSON', context, async call => {
+    const { kind, name } = kindAndName(call.flags)
+    const entry = await doing(`reading config entry ${kind}/${name}`, call.client.json('GET', entryPath(kind, name)))
+    // The hash is too large for a JSON number, and only meaningful inside the agent.
+    const { Hash: _hash, ...rest }: Record<string, unknown> = entry
+    say(context, JSON.stringify(rest, undefined, 4))
+  })
+    .option('--kind <kind>', 'for example service-defaults')
+    .option('--name <name>', 'name of the entry')
+  agentCommand<{ kind?: string; filter?: string }>(config, 'list', 'List the names of all entries of a kind', context, async call => {
+    const { kind, filter } = call.flags
+    if (!kind) throw new UserError('Must specify the -kind parameter')
+    const entries = await doing(
+      `listing config entries for kind ${JSON.stringify(kind)}`,
+      call.client.json('GET', apiPath('/v1/config/:kind', kind), { query: { filter } }),
+    )
+    for (const entry of entries) say(context, entryName(entry, kind))
+  })
+    .option('--kind <kind>', 'for example service-defaults')
+    .option('--filter <expression>', 'only entries that match this filter expression')
+}
+
+function registerWrite(config: Command, context: CliContext): void {
+  const command = agentCommand<CasFlags>(config, 'write', 'Create or replace config entries', context, async call => {
+    if (call.args.length === 0) throw new UserError('Must provide exactly one positional argument to specify the config entry to write')
+    const cas = casOf(call.flags)
+    const entries = await readEntries(call.args, context)
+    if (entries.length === 0) context.stderr.write('The input has no config entry: nothing was written\n')
+    if (cas !== undefined && entries.length > 1) throw new UserError('-cas works for one config entry at a time')
+    // Check the form of all entries before any is written. The agent checks the rest.
+    for (const entry of entries) checkForm(entry, entries.length > 1)
+    const partitions = entries.map(entry => partitionOfFile(entry, call.flags))
+    for (const partition of new Set(partitions)) {
+      const some = entries.filter((_, i) => partitions[i] === partition)
+      const there = inPartition(call, partition)
+      const known = new KnownNames(there.client)
+      for (const entry of some) await writeEntry(there, entry, cas, known)
+      const guarded = some.filter(each => field(each, 'kind') === 'service-intentions').map(each => entryName(each, 'service-intentions'))
+      if (guarded.length > 0) await warnOfDetached(there, guarded)
+    }
+  })
+  withCas(command.argument('[files...]', 'HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
+}
+
+/** Returns the entry's `Partition` field. That field overrides the environment, but must not contradict --partition. */
+function partitionOfFile(entry: Record<string, unknown>, flags: Pick<CasFlags, 'partition'>): string | undefined {
+  const named = partitionOfEntry(entry)
+  if (named === undefined || !flags.partition || flags.partition === named) return named
+  throw new UserError(`the entry has Partition ${JSON.stringify(named)}, and --partition is ${flags.partition}; leave out one of them`)
+}
+
+function inPartition(call: AgentCall, partition: string | undefined): AgentCall {
+  return partition === undefined ? call : { ...call, client: call.client.inPartition(partition) }
+}
+
+function checkForm(entry: Record<string, unknown>, isOneOfSeveral: boolean): void {
+  const parsed = parseConfigEntry(entry)
+  if (parsed.ok || parsed.code !== 'bad-request') return
+  const kind = field(entry, 'kind')
+  const which = isOneOfSeveral && typeof kind === 'string' ? ` ${kind}/${entryName(entry, kind)}` : ''
+  throw new UserError(withNextStep(`Failed to decode config entry input${which}: ${parsed.text.trimEnd()}`))
+}
+
+async function writeEntry(
+  { client, context, sameAgent }: AgentCall,
+  entry: Record<string, unknown>,
+  cas: number | undefined,
+  known: KnownNames,
+): Promise<void> {
+  const kind = field(entry, 'kind') as string
+  const name = entryName(entry, kind)
+  const label = `${kind}/${name}`
+  const before = (await storedRules(client, kind, name)) ?? []
+  const answer = await doing(`writing config entry ${label}`, client.call('PUT', '/v1/config', { query: { cas }, body: entry }))
+  if (!client.parse(answer.body)) throw new UserError(`Config entry not updated: ${label}`)
+  warnOf(answer, label, context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), { client, sameAgent }))
+  say(context, `Config entry written: ${label}`)
+  const after = await storedRules(client, kind, name)
+  if (after !== undefined) printNotes(context, await writtenEntryNotes(label, before, after, known))
+}
+
+function registerDelete(config: Command, context: CliContext): void {
+  interface Flags extends CasFlags {
+    kind?: string
+    name?: string
+    filename?: string
+  }
+  const command = agentCommand<Flags>(config, 'delete', 'Delete a config entry', context, async given => {
+    const { kind, name, partition } = await which(given.flags, context)
+    const cas = casOf(given.flags)
+    const call = inPartition(given, partition)
+    const wasMissing = await isMissing(call.client, entryPath(kind, name))
+    const answer = await doing(
+      `deleting config entry ${kind}/${name}`,
+      call.client.call('DELETE', entryPath(kind, name), { query: { cas } }),
+    )
+    if (call.client.parse(answer.body) === false) throw new UserError(`Config entry not deleted: ${kind}/${name}`)
+    warnOf(answer, `${kind}/${name}`, context)
+    say(context, `Config entry deleted: ${kind}/${name}`)
+    if (kind === 'service-intentions') await warnOfDetached(call, [name])
+    if (wasMissing)
+      printNotes(context, [`there was no such entry, so nothing changed; "isthmus config list -kind ${kind}" shows the names`])
+  })
+  withCas(command)
+    .option('--kind <kind>', 'for example service-defaults')
+    .option('--name <name>', 'name of the entry')
+    .option('--filename <file>', 'file with the entry, instead of --kind and --name')
+}
+
+async function which(
+  flags: { kind?: string; name?: string; filename?: string; partition?: string },
+  context: CliContext,
+): Promise<{ kind: string; name: string; partition?: string | undefined }> {
+  if (flags.filename === undefined && !flags.kind) throw new UserError('Must specify the -kind or -filename parameter')
+  if (flags.filename === undefined) return kindAndName(flags)
+  const entry = parseDocument(await readText(flags.filename, context), flags.filename)
+  const kind = field(entry, 'kind')
+  if (typeof kind !== 'string') throw new UserError(`${flags.filename} does not contain a kind/Kind key at the top level`)
+  return { kind, name: entryName(entry, kind), partition: partitionOfFile(entry, flags) }
+}
+
+function withCas(command: Command): Command {
+  return command
+    .option('--cas', 'only if --modify-index is the index of the last change')
+    .option('--modify-index <index>', 'index for --cas; 0: only if there is no such entry', wholeNumber)
+}
+
+function casOf(flags: CasFlags): number | undefined {
+  if (!flags.cas && flags.modifyIndex) throw new UserError('Cannot specify -modify-index without -cas')
+  return flags.cas ? (flags.modifyIndex ?? 0) : undefined
+}
+
+function kindAndName(flags: { kind?: string; name?: string }): { kind: string; name: string } {
+  if (!flags.kind) throw new UserError('Must specify the -kind parameter')
+  if (!flags.name) throw new UserError('Must specify the -name parameter')
+  return { kind: flags.kind, name: flags.name }
+}
+
+function entryPath(kind: string, name: string) {
+  return apiPath('/v1/config/:kind/:name', kind, name)
+}
+
+/** `mesh` and `proxy-defaults` have a single entry whose name may be omitted. */
+function entryName(entry: Record<string, unknown>, kind: string): string {
+  const name = field(entry, 'name')
+  if (typeof name === 'string' && name !== '') return name
+  return kind === 'proxy-defaults' ? 'global' : kind === 'mesh' ? 'mesh' : ''
+}

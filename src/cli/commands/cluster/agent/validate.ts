@@ -1,0 +1,37 @@
+/** `isthmus validate`: checks an agent's configuration without starting the agent. */
+import type { Command } from 'commander'
+import type { ConfigFormat } from '../../../../lib/text/document-format.ts'
+import { messageOf } from '../../../../lib/errors.ts'
+import { UserError } from '../../../../lib/user-error.ts'
+import { parseConfigFormat, say } from '../../../command.ts'
+import { readWatches } from './configured-watches.ts'
+import type { CliContext } from '../../../context.ts'
+
+export function registerValidate(program: Command, context: CliContext): void {
+  program
+    .command('validate')
+    .description("Check an agent's configuration")
+    .argument('[files...]', 'files and directories of HCL, JSON or YAML')
+    .option('--config-format <format>', 'format of files without a known extension: hcl, json or yaml', parseConfigFormat)
+    .option('--quiet', 'print only errors')
+    .action(async (files: string[], flags: { configFormat?: ConfigFormat; quiet?: boolean }) => {
+      if (files.length === 0) throw new UserError('Must specify at least one config file or directory')
+      const warnings = await validateConfig(files, flags.configFormat)
+      if (flags.quiet) return
+      for (const warning of warnings) say(context, warning)
+      say(context, 'Configuration is valid!')
+    })
+}
+
+/** Returns the warnings, or throws if an agent could not start with these files. `advice` follows the error. */
+export async function validateConfig(files: string[], format?: ConfigFormat, advice = ''): Promise<string[]> {
+  // The configuration loader is imported only here, so that other commands start faster.
+  const { judgeConfig } = await import('../../../../agent/identity/config/load.ts')
+  try {
+    const config = judgeConfig({ files, format })
+    readWatches(config.watches)
+    return config.warnings
+  } catch (error) {
+    throw new UserError(`Config validation failed: ${messageOf(error).trimEnd()}${advice}`, 1, { cause: error })
+  }
+}

@@ -1,0 +1,109 @@
+/** `isthmus whatif`: shows which calls would get a different result if config entries were written or deleted. */
+import type { Command } from 'commander'
+import { UserError } from '../../../lib/user-error.ts'
+import { readText } from '../../../lib/host/user-input.ts'
+import { isConfigEntryKind, type ConfigEntry } from '../../../mesh/config/config-entry.ts'
+import { restrictionWarnings } from '../../../mesh/validation/restrictions.ts'
+import type { EntryName } from '../../../mesh/validation/entry-set.ts'
+import { gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../../mesh/explain/what-if.ts'
+import type { Outcome } from '../../../mesh/explain/outcome.ts'
+import { shown } from '../../../mesh/names/service-name.ts'
+import { agentEntries, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
+import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
+import type { CliContext } from '../../context.ts'
+import { field, parseDocument } from '../../../lib/text/document.ts'
+import { isObject } from '../../../lib/shape.ts'
+import { runInSlices } from '../../../lib/time/slices.ts'
+import { partitionOfEntry } from '../../../mesh/config/entry-partition.ts'
+import { withChange } from '../../../mesh/access/group-removal.ts'
+
+const maxPrinted = 100
+
+export function registerWhatif(program: Command, context: CliContext): void {
+  const what = 'Show which calls would get a different result if config entries were written or deleted'
+  const command = agentCommand<{ format: string }>(program, 'whatif', what, context, async ({ args, client: given, flags }) => {
+    const format = checkFormat(flags.format)
+    const [name, ...more] = args
+    if (name === undefined || more.length > 0) throw new UserError('Missing the file with the change: isthmus whatif FILE')
+    const document = parseDocument(await readText(name, context), name)
+    const partition = partitionIn(document, given.partition, name)
+    const client = partition === undefined ? given : given.inPartition(partition)
+    const { write, remove } = changeOf(document, name, partition)
+    const { entries: stored, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
+    const entries = stored.inPartition(partition)
+    const after = withChange(entries, write, remove, cluster.datacenter)
+    const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
+    const found = await runInSlices(
+      whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined }),
+    )
+    if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
+    const warnings = [...restrictionWarnings(entries, after)]
+    if (format !== 'json') return say(context, [changeText(found), ...warnings].join('\n'))
+    say(context, JSON.stringify(found.changed.map(changeView)))
+    for (const warning of warnings) context.stderr.write(`Warning: ${warning}\n`)
+  })
+  withFormat(command).argument('[file]', 'a config entry, or write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input')
+}
+
+/** Returns the partition that the entries or --partition name. Throws if they name different partitions. */
+function partitionIn(document: Record<string, unknown>, flag: string | undefined, name: string): string | undefined {
+  const entries = [document, document['write'], document['delete']].flat()
+  const [only, other] = new Set([flag, ...entries.map(partitionOfEntry)].filter(Boolean))
+  if (other !== undefined) throw new UserError(`${name}: the change names the partitions ${only} and ${other}; preview one at a time`)
+  return only
+}
+
+function changeOf(
+  document: Record<string, unknown>,
+  name: string,
+  partition: string | undefined,
+): { write: ConfigEntry[]; remove: EntryName[] } {
+  const read = (entry: unknown, where: string) => entryOf(partition && isObject(entry) ? { ...entry, partition } : entry, where)
+  if (field(document, 'kind') !== undefined) return { write: [read(document, name)], remove: [] }
+  const unknown = Object.keys(document).find(key => key !== 'write' && key !== 'delete')
+  if (unknown !== undefined)
+    throw new UserError(`${name}: unknown key ${unknown}; the file must contain a config entry, or write: and delete:`)
+  const list = (key: string): unknown[] => {
+    const value = document[key] ?? []
+    if (!Array.isArray(value)) throw new UserError(`${name}: ${key} must be a list`)
+    return value
+  }
+  const write = list('write').map((each, i) => read(each, `${name}: write[${i}]`))
+  const remove = list('delete').map((each, i) => nameIn(each, `${name}: delete[${i}]`))
+  if (write.length + remove.length === 0) throw new UserError(`${name} contains no change: add entries under write: or delete:`)
+  return { write, remove }
+}
+
+function nameIn(value: unknown, where: string): EntryName {
+  const entry = typeof value === 'object' && value !== null ? (value as Record<string, unknown>) : {}
+  const [kind, name] = [field(entry, 'kind'), field(entry, 'name')]
+  if (typeof kind !== 'string' || !isConfigEntryKind(kind) || typeof name !== 'string')
+    throw new UserError(`${where} must have the Kind and the Name of an entry`)
+  return { kind, name }
+}
+
+function changeText(found: WhatIf): string {
+  const { changed, tried } = found
+  const lines = changed.slice(0, maxPrinted).map(each => {
+    const { source, destination } = each.call
+    return `${shown(source)} -> ${shown(destination)} ${requestText(each)}\n  - ${outcomeText(each.before)}\n  + ${outcomeText(each.after)}`
+  })
+  if (changed.length > maxPrinted) lines.push(`and ${changed.length - maxPrinted} more; use --format json to see all`)
+  lines.push(`${changed.length} of ${tried} tested calls would get a different result`)
+  return [...lines, ...gapsOf(found)].join('\n')
+}
+
+function outcomeText({ verdict, text }: Outcome): string {
+  return `${verdict}: ${text}`
+}
+
+function changeView(changed: ChangedCase) {
+  const { call, before, after } = changed
+  return {
+    Source: shown(call.source),
+    Destination: shown(call.destination),
+    Request: requestText(changed),
+    Before: outcomeText(before),
+    After: outcomeText(after),
+  }
+}

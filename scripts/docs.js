@@ -41,7 +41,7 @@ async function errors() {
 
 /** `cells` returns undefined for a reason that is not in this table. */
 async function reasons(head, cells) {
-  const { failureReasons } = await load('mesh/records/failure-reasons.js')
+  const { failureReasons } = await load('mesh/failures/failure-reasons.js')
   return table(
     head,
     [...failureReasons].flatMap(([name, row]) => (cells(row) ? [[code(name), ...cells(row)]] : [])),
@@ -153,7 +153,7 @@ const descriptionsIn = text =>
 
 /** Kinds with the same section and condition share a row. */
 async function problems(before) {
-  const { problemKinds, kindOf } = await load('mesh/records/problem-kinds.js')
+  const { problemKinds, kindOf } = await load('mesh/diagnostics/problem-kinds.js')
   const written = [...before.matchAll(/^\| (`[^|]+) \|[^|]*\| (.*) \|$/gm)]
   const rows = new Map()
   for (const kind of problemKinds) {

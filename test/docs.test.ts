@@ -5,7 +5,7 @@ import { dirname, join, normalize } from 'node:path'
 import { promisify } from 'node:util'
 import t from 'tap'
 import { examples } from '../src/cli/help.ts'
-import { whyCodes } from '../src/mesh/records/failure-reasons.ts'
+import { whyCodes } from '../src/mesh/failures/failure-reasons.ts'
 import { cliPath } from './support/processes.ts'
 
 const files = execFileSync('git', ['ls-files', '--cached', '--others', '--exclude-standard'], { encoding: 'utf8' })

@@ -411,7 +411,7 @@ t.test('each folder imports only what its row in the table allows', t => {
 /** The subfolders of a folder, lowest first: each imports only those before it. `.` stands for the files beside them. */
 const layers = {
   'src/mesh':
-    'names filter config match catalog routing sharing acl peering snapshot records balance authorization plan edge validation envoy explain access',
+    'names filter config match catalog routing sharing acl peering snapshot failures telemetry diagnostics apply balance authorization plan edge validation envoy explain access',
   'src/agent': 'state nodes identity mesh operations apis wiring .',
   'src/agent/state': 'lib store catalog audit backup kv',
   'src/agent/nodes': 'local servers agentless',
@@ -445,7 +445,7 @@ for (const [folder, list] of Object.entries(layers)) {
 }
 
 t.test('the web UI takes only types and causes of ejection from src/mesh, and makes no markup of text', t => {
-  const forbidden = /^import (?!type )[^']*'[./]+\/mesh\/(?!records\/avoidance\.ts)|innerHTML|insertAdjacentHTML/im
+  const forbidden = /^import (?!type )[^']*'[./]+\/mesh\/(?!failures\/avoidance\.ts)|innerHTML|insertAdjacentHTML/im
   t.same(
     sources.filter(path => within(path, 'src/ui') && forbidden.test(readFileSync(path, 'utf8'))),
     [],

@@ -7,7 +7,7 @@ import { joinedHostOf, joinTokenOf } from '../../src/mesh/acl/enrolled-tokens.ts
 import { AclToken } from '../../src/mesh/acl/records.ts'
 import { causeOf } from '../../src/mesh/catalog/check-cause.ts'
 import { HealthCheck } from '../../src/mesh/catalog/check.ts'
-import { markOf } from '../../src/mesh/records/failure-marks.ts'
+import { markOf } from '../../src/mesh/failures/failure-marks.ts'
 import { expiryOf, wasDenied } from '../../src/mesh/sharing/share-state.ts'
 import { grpcCodes } from '../../src/wire/peering/peer-stream.ts'
 import { encodeCauses, ProxyNodeReport, withCauses } from '../../src/wire/proxies/proxy-node-report.ts'

@@ -1,7 +1,7 @@
 /** The problems that Kubernetes adds to the traffic summary, and so to `check`, `top` and the UI. */
 import type { Observation, ObservedService } from '../../agent/operations/observed/observations.ts'
 import type { Found } from '../../agent/operations/diagnostics/problems.ts'
-import { shortTime } from '../../mesh/records/traffic-summary.ts'
+import { shortTime } from '../../mesh/diagnostics/traffic-summary.ts'
 import { keyOf } from '../api/objects.ts'
 import type { Scope } from '../controllers/work-queue.ts'
 import { apiGroup, labels } from '../conventions.ts'

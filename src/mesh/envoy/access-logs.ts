@@ -1,10 +1,10 @@
 /**
  * The access logs of an Envoy. Envoy cannot redact a value, so each format operator that could print a credential is replaced, by the rules
- * of records/secrets.ts. Query strings are left out entirely.
+ * of telemetry/secrets.ts. Query strings are left out entirely.
  */
 import type { Plan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
-import { hidden, holdsUrl, Secrets } from '../records/secrets.ts'
+import { hidden, holdsUrl, Secrets } from '../telemetry/secrets.ts'
 import { extension, type Json } from './forms.ts'
 
 /** The names that must be redacted for each sidecar. They depend on its JWT providers. */

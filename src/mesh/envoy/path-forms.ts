@@ -2,7 +2,7 @@
  * Lets an Envoy authorize a path in the same forms as match/path.ts, without changing the path that the app gets. A Lua script computes the
  * forms, and runs only for a path whose forms may differ.
  */
-import { refusalHeader } from '../records/refusal-header.ts'
+import { refusalHeader } from '../failures/refusal-header.ts'
 
 /** Printable ASCII without escapes, backslashes, parameters, empty segments, or segments that begin with a dot. */
 export const plainPath = String.raw`(?:/[!"$&-\-0-:<-\[\]-~][!"$&-.0-:<-\[\]-~]*)*/?`

@@ -1,6 +1,6 @@
 /** Names a decision in the words of `why`. Metrics, logs, traces and `tap` use the same words. */
 import type { Decision } from '../authorization/authorize.ts'
-import type { FailureReason, WhyCode } from '../records/failure-reasons.ts'
+import type { FailureReason, WhyCode } from '../failures/failure-reasons.ts'
 
 /** Returns the reason code of a decision, or undefined if the call is allowed and not audited. */
 export function decisionCode({

@@ -2,11 +2,11 @@
  * Explains why calls fail and what to do. It refines the default texts of failure-reasons.ts by the failure's mark, its error code and the service's
  * owner.
  */
-import { type FailureMark, markTexts } from '../records/failure-marks.ts'
+import { type FailureMark, markTexts } from '../failures/failure-marks.ts'
 import { advised, isthmus } from '../../lib/text/advice.ts'
 import { isTlsError } from '../../lib/dial/tls-fault.ts'
 import { otherListenerAdvice } from '../../lib/dial/other-listener.ts'
-import { checkNetwork, failureReasons, type Explained, type FailureReason } from '../records/failure-reasons.ts'
+import { checkNetwork, failureReasons, type Explained, type FailureReason } from '../failures/failure-reasons.ts'
 
 /** A proxy without file descriptors is itself at fault, whichever upstream it was dialing. */
 export const noDescriptors = {

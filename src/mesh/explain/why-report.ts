@@ -5,7 +5,7 @@
  */
 import * as z from 'zod'
 import { type AdviceText, commandsIn, plainText } from '../../lib/text/advice.ts'
-import { failureReasons, whyCodes } from '../records/failure-reasons.ts'
+import { failureReasons, whyCodes } from '../failures/failure-reasons.ts'
 
 export const whySteps = [
   'source',

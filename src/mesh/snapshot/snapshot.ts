@@ -513,7 +513,7 @@ export interface SyncMarker {
 
 /**
  * Requests from a server to the proxy, valid until the next `sync`. The key is the subject: `traffic` (wire/proxies/traffic-report.ts), `taps`
- * (records/tap.ts) or `confirm` (wire/proxies/internal-api.ts). Agents forward the requests without reading or storing them. A proxy ignores
+ * (telemetry/tap.ts) or `confirm` (wire/proxies/internal-api.ts). Agents forward the requests without reading or storing them. A proxy ignores
  * subjects that it does not know.
  */
 export const Asks = z.record(z.string(), z.unknown())

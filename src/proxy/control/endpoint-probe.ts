@@ -9,7 +9,7 @@ import { type Handshake, handshake, resetsAnyData } from '../../lib/dial/handsha
 import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import type { WhyProbe } from '../../mesh/explain/why-report.ts'
-import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
+import type { WhyCode } from '../../mesh/failures/failure-reasons.ts'
 import { probeProtocol, probeRefusal } from '../../wire/peering/gateway-probe.ts'
 import type { EndpointProbe } from '../../wire/proxies/proxy-queries.ts'
 import { presentedChain } from '../identity/peer-chain.ts'

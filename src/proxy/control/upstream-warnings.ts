@@ -7,7 +7,7 @@ import type { Logger } from '../../lib/log.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { faultFractions, explainFailures, ownerName } from '../../mesh/explain/explain-failures.ts'
 import { shown } from '../../mesh/names/service-name.ts'
-import { failingTarget } from '../../mesh/records/failing-target.ts'
+import { failingTarget } from '../../mesh/diagnostics/failing-target.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 import type { Target, UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 

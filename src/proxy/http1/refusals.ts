@@ -2,7 +2,7 @@
  * The reasons to refuse a message, each a small negative number that parsers return without allocating anything. `status` is the response
  * to a refused request. A refused response always becomes a 502.
  */
-import { markTexts } from '../../mesh/records/failure-marks.ts'
+import { markTexts } from '../../mesh/failures/failure-marks.ts'
 
 export interface Refusal {
   status: number

@@ -4,7 +4,7 @@
  * objects.
  */
 import type { AttemptConnection, RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import type { FailureReason } from '../../mesh/records/failure-reasons.ts'
+import type { FailureReason } from '../../mesh/failures/failure-reasons.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import type { RequestHead, ResponseHead } from './head.ts'
 

@@ -21,7 +21,7 @@ import type { PeerIdentity, RootsOf } from './peer-identity.ts'
 import { renewCertificates } from './renewal.ts'
 import { contextKey, contextOptions, type PresentedCertificate } from './tls.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
-import type { Reason } from '../../mesh/records/request-facts.ts'
+import type { Reason } from '../../mesh/telemetry/request-facts.ts'
 
 export const tlsServerLimits = {
   handshakeMs: 10_000,

@@ -2,7 +2,7 @@
  * Builds the response that tells a guest (a partner that calls with client certificates) why its request is denied. A peer can look up in
  * its own cluster what is shared with it, but a guest has only the response.
  */
-import { refusalFields } from '../../mesh/records/refusal-header.ts'
+import { refusalFields } from '../../mesh/failures/refusal-header.ts'
 import { forwardedUri, type Authorizer, type Decision } from '../../mesh/authorization/authorize.ts'
 import { expiryMsOf } from '../../mesh/config/intention-entry.ts'
 import { isGuestTrustDomain } from '../../mesh/names/guest-names.ts'

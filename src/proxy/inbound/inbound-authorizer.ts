@@ -6,7 +6,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
-import { refusalFields } from '../../mesh/records/refusal-header.ts'
+import { refusalFields } from '../../mesh/failures/refusal-header.ts'
 import { forwardedUri, isOwnGateway, toldOf, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'
 import { partnerHeader } from '../../mesh/config/header-names.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'

@@ -3,7 +3,7 @@
  * connections to the app.
  */
 import { Socket } from 'node:net'
-import { refusalFields } from '../../mesh/records/refusal-header.ts'
+import { refusalFields } from '../../mesh/failures/refusal-header.ts'
 import type { Principal } from '../../mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { FairShare, reservedPart } from '../../mesh/balance/fair-share.ts'

@@ -2,14 +2,14 @@
  * Converts a request record to `CallFacts`, using the vocabulary of `isthmus why`. Requests with the same route and outcome get the same
  * object, so that their log text is built only once.
  */
-import { readRefusal, refusalFields, refusalHeader } from '../../mesh/records/refusal-header.ts'
+import { readRefusal, refusalFields, refusalHeader } from '../../mesh/failures/refusal-header.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
-import { isFailureReason, type FailureReason } from '../../mesh/records/failure-reasons.ts'
-import type { CallFacts } from '../../mesh/records/request-facts.ts'
+import { isFailureReason, type FailureReason } from '../../mesh/failures/failure-reasons.ts'
+import type { CallFacts } from '../../mesh/telemetry/request-facts.ts'
 import { isGuestTrustDomain, parseGuestHost } from '../../mesh/names/guest-names.ts'
 import { parseSpiffeId, realmOf } from '../../mesh/names/spiffe.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'

@@ -2,7 +2,7 @@
 import { LRUCache } from 'lru-cache'
 import { plainText } from '../../lib/text/advice.ts'
 import type { Logger } from '../../lib/log.ts'
-import { limitTexts, type LimitName } from '../../mesh/records/proxy-limits.ts'
+import { limitTexts, type LimitName } from '../../mesh/failures/proxy-limits.ts'
 import { reportLimits, type ReachedLimit } from '../../wire/proxies/traffic-report.ts'
 import { FailureLog } from './failure-log.ts'
 import type { Tally } from './metrics.ts'

@@ -1,6 +1,6 @@
 /** Distinguishes traffic of another protocol from a malformed HTTP request, and builds the log message for each. */
 import type { Cause } from './request-record.ts'
-import type { CallFacts } from '../../mesh/records/request-facts.ts'
+import type { CallFacts } from '../../mesh/telemetry/request-facts.ts'
 import { bad, refusalOf } from '../http1/refusals.ts'
 
 /** The parser's refusal reasons that mean that the first line is not an HTTP/1.x request line. */

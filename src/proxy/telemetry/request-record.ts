@@ -2,14 +2,14 @@
  * The record of one request or TCP connection, the same for every protocol. Handlers only store references in it. They are converted to text
  * only when the recorder needs it, so a request that is not logged, traced or tapped costs only a few assignments.
  */
-import type { FailureMark } from '../../mesh/records/failure-marks.ts'
+import type { FailureMark } from '../../mesh/failures/failure-marks.ts'
 import type { ClientSocket } from '../sockets/client-socket.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import type { Plan, UpstreamPlan } from '../../mesh/plan/plan.ts'
-import type { Door, Reason, RequestFacts } from '../../mesh/records/request-facts.ts'
-import { withoutQueryValues } from '../../mesh/records/secrets.ts'
-import type { TracedHead } from '../../mesh/records/trace-context.ts'
+import type { Door, Reason, RequestFacts } from '../../mesh/telemetry/request-facts.ts'
+import { withoutQueryValues } from '../../mesh/telemetry/secrets.ts'
+import type { TracedHead } from '../../mesh/telemetry/trace-context.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { Outcome } from '../http1/request-handler.ts'
 import type { Recorder } from './recorder.ts'

@@ -4,8 +4,8 @@
  */
 import { MeshError } from '../../lib/errors.ts'
 import { textOf } from '../../mesh/match/text.ts'
-import type { CallFacts, RequestFacts } from '../../mesh/records/request-facts.ts'
-import { tapLimits, tapMatches, type TapReport, Tap, type TapEvent } from '../../mesh/records/tap.ts'
+import type { CallFacts, RequestFacts } from '../../mesh/telemetry/request-facts.ts'
+import { tapLimits, tapMatches, type TapReport, Tap, type TapEvent } from '../../mesh/telemetry/tap.ts'
 import { internalApi } from '../../wire/proxies/internal-api.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { TokenBucket } from '../../lib/time/token-bucket.ts'

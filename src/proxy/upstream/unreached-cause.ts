@@ -1,5 +1,5 @@
 /** Explains why an upstream gave no connection, with the reason codes that `isthmus why` shows. */
-import { markTexts } from '../../mesh/records/failure-marks.ts'
+import { markTexts } from '../../mesh/failures/failure-marks.ts'
 import type { DialFailure } from '../../lib/dial/connect.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'

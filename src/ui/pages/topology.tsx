@@ -3,7 +3,7 @@
  * call.
  */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import { avoidanceText } from '../../mesh/records/avoidance.ts'
+import { avoidanceText } from '../../mesh/failures/avoidance.ts'
 import type { Neighbour, TopologyView } from '../../wire/views/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { useView } from '../live/views.ts'

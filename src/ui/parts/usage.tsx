@@ -1,5 +1,5 @@
 /** Inbound usage: the error percentage, the sparkline of the last minutes, and the table of callers. */
-import type { History } from '../../mesh/records/traffic-summary.ts'
+import type { History } from '../../mesh/diagnostics/traffic-summary.ts'
 import type { CallRate, UsageView } from '../../wire/views/ui-views.ts'
 import { useView } from '../live/views.ts'
 import { duration, nameText, number, rate } from '../text.ts'

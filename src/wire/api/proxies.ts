@@ -1,9 +1,9 @@
 /** The requests and responses of the routes that proxies call, and of those that report on their traffic. */
 import type * as z from 'zod'
 import type { Wire } from '../../lib/wire-form.ts'
-import type { TapReport } from '../../mesh/records/tap.ts'
+import type { TapReport } from '../../mesh/telemetry/tap.ts'
 import type { WhyReport, BasicWhyReport } from '../../mesh/explain/why-report.ts'
-import type { TrafficSummary } from '../../mesh/records/traffic-summary.ts'
+import type { TrafficSummary } from '../../mesh/diagnostics/traffic-summary.ts'
 import type { NameChange } from '../snapshots/name-subscriptions.ts'
 import type { SignRequest, SignResponse, DefaultCall, FoundWay } from '../proxies/internal-api.ts'
 import type { KeyRequest, KeyResponse } from '../proxies/edge-keys.ts'

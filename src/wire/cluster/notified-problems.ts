@@ -1,6 +1,6 @@
 /** The question that the posting server asks the leader, and its answer. They are the same server unless the leader has no webhook. */
 import * as z from 'zod'
-import { Problem } from '../../mesh/records/traffic-summary.ts'
+import { Problem } from '../../mesh/diagnostics/traffic-summary.ts'
 
 export const HookFailure = z.object({ hook: z.enum(['notify', 'heartbeat']), cause: z.string() })
 export type HookFailure = z.infer<typeof HookFailure>

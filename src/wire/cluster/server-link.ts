@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { resources } from '../../mesh/acl/authorizer.ts'
-import { Tap } from '../../mesh/records/tap.ts'
+import { Tap } from '../../mesh/telemetry/tap.ts'
 import { RefusedProxy } from '../proxies/traffic-report.ts'
 
 export const serverApi = {

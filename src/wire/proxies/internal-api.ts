@@ -53,7 +53,7 @@ export const internalApi = {
   defaultCall: (proxyId: string) => `/v1/internal/isthmus/default-call/${encodeURIComponent(proxyId)}`,
   /** PUT FoundWay -> {}. A gateway reports whether it reaches a peer directly or over reverse sessions. */
   way: (proxyId: string) => `/v1/internal/isthmus/way/${encodeURIComponent(proxyId)}`,
-  /** PUT TapReport (mesh/records/tap.ts) -> {}. 404 once the tap is closed. */
+  /** PUT TapReport (mesh/telemetry/tap.ts) -> {}. 404 once the tap is closed. */
   tap: (proxyId: string) => `/v1/internal/isthmus/tap/${encodeURIComponent(proxyId)}`,
   /** PUT ProxyNodeReport (proxy-node-report.ts) -> {}. 409 if another proxy or an agent has the node. */
   proxyNode: (node: string) => `/v1/internal/isthmus/proxy-node/${encodeURIComponent(node)}`,

@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { WhyProbe } from '../../mesh/explain/why-report.ts'
-import type { WhyCode } from '../../mesh/records/failure-reasons.ts'
+import type { WhyCode } from '../../mesh/failures/failure-reasons.ts'
 
 /** PUT the answer. The id is a secret that only the asked proxy learns. */
 export const answerPath = (id: string) => `/v1/internal/isthmus/answer/${encodeURIComponent(id)}`

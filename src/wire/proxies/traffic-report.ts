@@ -68,7 +68,7 @@ export const FailureCause = z.object({
   reason: name,
   /** The detail of the last call that failed for this reason. */
   detail: name,
-  /** The mark of that call (mesh/records/failure-marks.ts). */
+  /** The mark of that call (mesh/failures/failure-marks.ts). */
   mark: z.object({ kind: name, at: name.optional() }).optional(),
   /** The target of the last call that failed for this reason; set only if it is in a peer or another partition. */
   target: Target.optional(),
@@ -181,7 +181,7 @@ export function guestSettingsKey(domain: string, certFile: string, keyFile: stri
   return JSON.stringify([domain, certFile, keyFile])
 }
 
-/** Refusals at one limit (mesh/records/proxy-limits.ts), counted for as long as they recur. `ageMs` is the time since the last one. */
+/** Refusals at one limit (mesh/failures/proxy-limits.ts), counted for as long as they recur. `ageMs` is the time since the last one. */
 export const ReachedLimit = z.object({ limit: name, peer: name, value: count, count, ageMs: count })
 export type ReachedLimit = z.infer<typeof ReachedLimit>
 

@@ -1,8 +1,8 @@
 /** The requests of `isthmus apply`. The command parses the files, so that they are read with its user's permissions. */
 import * as z from 'zod'
 import { visible } from '../../lib/text/escaped-text.ts'
-import { ImportTerms, RequestTerms, appliedPath } from '../../mesh/records/applied-files.ts'
-import { ReportedEvent } from '../../mesh/records/history.ts'
+import { ImportTerms, RequestTerms, appliedPath } from '../../mesh/apply/applied-files.ts'
+import { ReportedEvent } from '../../mesh/apply/history.ts'
 
 export const applyPath = '/v1/internal/isthmus/apply'
 export const openItemsPath = `${appliedPath}/open` as const

@@ -2,8 +2,8 @@
  * The part of `unshare` and `unimport` that concerns the files of `isthmus apply`. It names the files that list a revoked item. It also
  * revokes an item that is closed only because a file has withdrawn it, which another host or a reverted file would open again.
  */
-import { importTargets, partsOfShareKey, peerOf, serviceOf } from '../../../mesh/records/applied-files.ts'
-import { type ReportedEvent, historyId, isBarred, portCaller, subjectOf } from '../../../mesh/records/history.ts'
+import { importTargets, partsOfShareKey, peerOf, serviceOf } from '../../../mesh/apply/applied-files.ts'
+import { type ReportedEvent, historyId, isBarred, portCaller, subjectOf } from '../../../mesh/apply/history.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { Difference } from '../../../mesh/sharing/differences.ts'

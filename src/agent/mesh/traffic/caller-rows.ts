@@ -1,5 +1,5 @@
 /** Adds up the usage that the processes of a service report, by caller. */
-import type { CallerTraffic, History, UsageRates } from '../../../mesh/records/traffic-summary.ts'
+import type { CallerTraffic, History, UsageRates } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { busiestCallers, historyLimits, type CallerCounts, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 import { RateSum, rounded } from './rate-sum.ts'
 

@@ -3,7 +3,7 @@
  * peer does not export the service, the sidecar opens no port, so no proxy counts the app's failed calls.
  */
 import { type AdviceText, advised, isthmus } from '../../../lib/text/advice.ts'
-import type { Explained } from '../../../mesh/records/failure-reasons.ts'
+import type { Explained } from '../../../mesh/failures/failure-reasons.ts'
 import { importCommand, mayImport } from '../../../mesh/authorization/imports.ts'
 import { hasEnded, type Peering } from '../../../mesh/peering/peering.ts'
 import { endAdvice, endedShareOf, endText } from '../../../mesh/sharing/terms.ts'

@@ -1,6 +1,6 @@
 /** Says in plain words why an upstream cannot be called, where the catalog knows more than the proxy. */
 import { advised, isthmus, isthmusThere } from '../../../lib/text/advice.ts'
-import type { Explained, FailureReason } from '../../../mesh/records/failure-reasons.ts'
+import type { Explained, FailureReason } from '../../../mesh/failures/failure-reasons.ts'
 import type { Target } from '../../../wire/proxies/traffic-report.ts'
 import { servingInstances } from '../../state/catalog/liveness-check.ts'
 import { callingPartitions } from '../../state/catalog/partition-exports.ts'

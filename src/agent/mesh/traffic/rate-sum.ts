@@ -2,8 +2,8 @@
  * Adds up the counts of reports with different windows, as rates. Percentiles are computed from the merged histograms, because the
  * percentiles of single proxies cannot be averaged.
  */
-import { type FailureMark, markOf } from '../../../mesh/records/failure-marks.ts'
-import type { Rates } from '../../../mesh/records/traffic-summary.ts'
+import { type FailureMark, markOf } from '../../../mesh/failures/failure-marks.ts'
+import type { Rates } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const

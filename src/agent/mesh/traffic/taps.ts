@@ -7,7 +7,7 @@
 import { randomUUID } from 'node:crypto'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
-import { tapLimits, type Tap, type TapLine } from '../../../mesh/records/tap.ts'
+import { tapLimits, type Tap, type TapLine } from '../../../mesh/telemetry/tap.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { serverApi, type OpenTaps } from '../../../wire/cluster/server-link.ts'
 import type { Servers } from '../../nodes/servers/servers.ts'

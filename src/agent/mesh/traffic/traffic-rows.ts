@@ -5,7 +5,7 @@
 import { allowsImported, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { isEdgeKind } from '../../../mesh/snapshot/edge-listener.ts'
 import { publicFailure } from '../../../mesh/explain/explain-failures.ts'
-import type { Explained } from '../../../mesh/records/failure-reasons.ts'
+import type { Explained } from '../../../mesh/failures/failure-reasons.ts'
 import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import type { Peering } from '../../../mesh/peering/peering.ts'
 import { isExportedToPartition } from '../../../mesh/routing/exported.ts'
@@ -18,7 +18,7 @@ import {
   type Rates,
   type ServiceTraffic,
   type UpstreamTraffic,
-} from '../../../mesh/records/traffic-summary.ts'
+} from '../../../mesh/diagnostics/traffic-summary.ts'
 import {
   proxyKey,
   reportLimits,

@@ -3,7 +3,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { MeshError } from '../../../lib/errors.ts'
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { Applied, type AppliedEntry, appliedPath } from '../../../mesh/records/applied-files.ts'
+import { Applied, type AppliedEntry, appliedPath } from '../../../mesh/apply/applied-files.ts'
 import type { OwnApi } from './own-api.ts'
 
 /** Earlier releases send no heartbeat, and wait for this long after the last write of a run. */

@@ -1,6 +1,6 @@
 /** One run of `isthmus apply`: reads the record and what is open, makes the plan, and executes it. README.md explains the design. */
 import { plainText } from '../../../lib/text/advice.ts'
-import type { Applied } from '../../../mesh/records/applied-files.ts'
+import type { Applied } from '../../../mesh/apply/applied-files.ts'
 import { type ApplyResult, type Listing, historyPath, openItemsPath } from '../../../wire/sharing/apply.ts'
 import { endedItems } from '../diagnostics/file-problems.ts'
 import { type RecordOptions, withRecord } from './applied-record.ts'

@@ -1,10 +1,10 @@
 /**
- * Reports what the records of the hosts show, and the histories (mesh/records/history.ts) lack. `config write` and the servers of format 9
+ * Reports what the records of the hosts show, and the histories (mesh/apply/history.ts) lack. `config write` and the servers of format 9
  * close items and set expiries without a history.
  */
-import { type Applied, importTargets, partsOfShareKey } from '../../../mesh/records/applied-files.ts'
-import { type History, endOf, expiriesOf, isBarred, isWithdrawn, memberCaller } from '../../../mesh/records/history.ts'
-import { closedWithoutWithdrawal, importHistory, memberHistory, recordedCallers, shareHistory } from '../../../mesh/records/open-items.ts'
+import { type Applied, importTargets, partsOfShareKey } from '../../../mesh/apply/applied-files.ts'
+import { type History, endOf, expiriesOf, isBarred, isWithdrawn, memberCaller } from '../../../mesh/apply/history.ts'
+import { closedWithoutWithdrawal, importHistory, memberHistory, recordedCallers, shareHistory } from '../../../mesh/apply/open-items.ts'
 import { type Draft, pairOf } from './draft.ts'
 
 /** Reports a recorded share that is closed, unless a file has closed it. */

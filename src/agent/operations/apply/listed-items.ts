@@ -2,7 +2,7 @@
 import { createHash } from 'node:crypto'
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
-import { shareKey } from '../../../mesh/records/applied-files.ts'
+import { shareKey } from '../../../mesh/apply/applied-files.ts'
 import type { AppSettings, ListedFile, ListedImport, ListedShare } from '../../../wire/sharing/apply.ts'
 import { portOf } from './access-file.ts'
 

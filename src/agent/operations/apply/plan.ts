@@ -4,8 +4,8 @@
  */
 import { podCallersNote } from '../../../mesh/catalog/kubernetes.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
-import { type Applied, importTargets } from '../../../mesh/records/applied-files.ts'
-import type { ReportedEvent } from '../../../mesh/records/history.ts'
+import { type Applied, importTargets } from '../../../mesh/apply/applied-files.ts'
+import type { ReportedEvent } from '../../../mesh/apply/history.ts'
 import { Draft, type Situation } from './draft.ts'
 import { carryOver, reportExpiries } from './found-events.ts'
 import { planImports } from './plan-imports.ts'

@@ -1,6 +1,6 @@
 /** The steps of a plan (plan.ts). Each is one operation of the agent's API, and a change of the record once that has succeeded. */
 import { hostService } from '../../../mesh/catalog/single-host.ts'
-import type { Applied } from '../../../mesh/records/applied-files.ts'
+import type { Applied } from '../../../mesh/apply/applied-files.ts'
 import type { AppSettings, ImportEdit } from '../../../wire/sharing/apply.ts'
 import type { AppItem, ImportItem, ShareItem } from './listed-items.ts'
 

@@ -1,8 +1,8 @@
 /** Reports the targets that callers have left, and the instances that they have ejected, with the cause and the next trial. */
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { listed } from '../../../lib/text/listed.ts'
-import { avoidanceText } from '../../../mesh/records/avoidance.ts'
-import type { AvoidedTraffic, UpstreamTraffic } from '../../../mesh/records/traffic-summary.ts'
+import { avoidanceText } from '../../../mesh/failures/avoidance.ts'
+import type { AvoidedTraffic, UpstreamTraffic } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { Found } from './problems.ts'
 
 const maxNamed = 3

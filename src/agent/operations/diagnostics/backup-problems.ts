@@ -3,7 +3,7 @@
  * response.
  */
 import { advised, isthmus } from '../../../lib/text/advice.ts'
-import { shortTime } from '../../../mesh/records/traffic-summary.ts'
+import { shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { BackupStatus } from '../../state/backup/backup-status.ts'
 import type { Facts } from './findings.ts'
 import type { Found } from './problems.ts'

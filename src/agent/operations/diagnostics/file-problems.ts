@@ -11,8 +11,8 @@ import {
   listsItem,
   partsOfShareKey,
   peerOf,
-} from '../../../mesh/records/applied-files.ts'
-import { type History, isBarred, isWithdrawn, memberCaller } from '../../../mesh/records/history.ts'
+} from '../../../mesh/apply/applied-files.ts'
+import { type History, isBarred, isWithdrawn, memberCaller } from '../../../mesh/apply/history.ts'
 import {
   type OpenItems,
   type OpenShare,
@@ -23,7 +23,7 @@ import {
   memberHistory,
   recordedCallers,
   shareHistory,
-} from '../../../mesh/records/open-items.ts'
+} from '../../../mesh/apply/open-items.ts'
 import { skippedWarning } from '../../../wire/sharing/apply.ts'
 import { openItems } from '../../mesh/sharing/open-items.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'

@@ -4,7 +4,7 @@
  */
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
-import { shortTime } from '../../../mesh/records/traffic-summary.ts'
+import { shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { LostProxies } from '../../nodes/agentless/lost-proxies.ts'
 import { nodesOf, type Found } from './problems.ts'
 

@@ -4,10 +4,10 @@ import { type AdviceText, advised, commandsIn, isthmus, plainText } from '../../
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { importCommand } from '../../../mesh/authorization/imports.ts'
 import { faultFractions, explainFailures, ownerName } from '../../../mesh/explain/explain-failures.ts'
-import { failureReasons, type Explained } from '../../../mesh/records/failure-reasons.ts'
+import { failureReasons, type Explained } from '../../../mesh/failures/failure-reasons.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
-import { failingTarget } from '../../../mesh/records/failing-target.ts'
-import { shortTime, type Problem, type ProxyCondition, type Rates } from '../../../mesh/records/traffic-summary.ts'
+import { failingTarget } from '../../../mesh/diagnostics/failing-target.ts'
+import { shortTime, type Problem, type ProxyCondition, type Rates } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { slowMs, type Target } from '../../../wire/proxies/traffic-report.ts'
 import { proxyNodeLimits } from '../../nodes/agentless/proxy-nodes.ts'
 import { ofAvoided } from './avoided-problems.ts'
@@ -16,7 +16,7 @@ import { usageRates } from '../../mesh/traffic/caller-rows.ts'
 import { explainClosed } from '../../mesh/traffic/failure-causes.ts'
 import { rounded, type Failures } from '../../mesh/traffic/rate-sum.ts'
 import type { ServiceRows, TrafficRows } from '../../mesh/traffic/traffic-rows.ts'
-import { problemKinds, type ProblemKind } from '../../../mesh/records/problem-kinds.ts'
+import { problemKinds, type ProblemKind } from '../../../mesh/diagnostics/problem-kinds.ts'
 
 export const problemLimits = {
   /** The threshold for the 90th percentile of request duration. */

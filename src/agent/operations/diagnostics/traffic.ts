@@ -12,7 +12,7 @@ import type { ServiceName, WhyReport } from '../../../mesh/explain/why-report.ts
 import { defaultPartition, otherPartition } from '../../../mesh/names/partition-name.ts'
 import type { PeerClock, Peering } from '../../../mesh/peering/peering.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
-import { TrafficSummary, type Problem } from '../../../mesh/records/traffic-summary.ts'
+import { TrafficSummary, type Problem } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { HookFailure, ProblemReading, Subject } from '../../../wire/cluster/notified-problems.ts'
 import { serverApi, type ConcernedProxies, type ProxyStreams } from '../../../wire/cluster/server-link.ts'
 import { HeardProxies, trafficWindowMs } from '../../../wire/proxies/traffic-report.ts'

@@ -1,6 +1,6 @@
 /** Reports the pods whose sidecar runs while Kubernetes says that they are not ready. */
 import { shellWord } from '../../../lib/text/shell-word.ts'
-import type { ProxyCondition } from '../../../mesh/records/traffic-summary.ts'
+import type { ProxyCondition } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { Found } from './problems.ts'
 
 export function ofUnreadyPods(service: string, proxies: readonly ProxyCondition[]): Found[] {

@@ -7,7 +7,7 @@ import { groupBy } from '../../../lib/collections/group-by.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { encode } from '../../../lib/shape.ts'
-import { Problem } from '../../../mesh/records/traffic-summary.ts'
+import { Problem } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { Changes, Posted } from './problem-changes.ts'
 
 export interface Sender {

@@ -4,8 +4,8 @@
  */
 import { hash } from 'node:crypto'
 import { groupBy } from '../../../lib/collections/group-by.ts'
-import { identityOf } from '../../../mesh/records/problem-identity.ts'
-import type { Problem } from '../../../mesh/records/traffic-summary.ts'
+import { identityOf } from '../../../mesh/diagnostics/problem-identity.ts'
+import type { Problem } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { outcomeLimits } from '../../../wire/proxies/traffic-report.ts'
 import type { ProblemReading, ProblemState } from '../../../wire/cluster/notified-problems.ts'
 

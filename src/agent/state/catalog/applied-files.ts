@@ -1,8 +1,8 @@
 /** Stores the records of `isthmus apply`. None can be deleted, because a revoked share would then count as new. */
 import { MeshError } from '../../../lib/errors.ts'
-import { Applied, type AppliedEntry } from '../../../mesh/records/applied-files.ts'
+import { Applied, type AppliedEntry } from '../../../mesh/apply/applied-files.ts'
 import { parseRecord } from '../store/large-records.ts'
-import type { ReportedEvent } from '../../../mesh/records/history.ts'
+import type { ReportedEvent } from '../../../mesh/apply/history.ts'
 import { commit, putRecord } from './commit.ts'
 import { historyWrites } from './history-writes.ts'
 import { keys } from './keys.ts'

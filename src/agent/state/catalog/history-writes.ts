@@ -1,7 +1,7 @@
-/** Turns events into the writes of the histories (mesh/records/history.ts) that they change. */
+/** Turns events into the writes of the histories (mesh/apply/history.ts) that they change. */
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { MeshError } from '../../../lib/errors.ts'
-import { type HistoryEvent, afterEvent, emptyHistory, isBarred, isReleased } from '../../../mesh/records/history.ts'
+import { type HistoryEvent, afterEvent, emptyHistory, isBarred, isReleased } from '../../../mesh/apply/history.ts'
 import type { Compare, Op } from '../store/store.ts'
 import { isSameRecord, putRecord, unchanged } from './commit.ts'
 import { keys } from './keys.ts'

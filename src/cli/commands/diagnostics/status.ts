@@ -8,7 +8,7 @@ import { adviceOf } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { shortTime } from '../../../mesh/records/traffic-summary.ts'
+import { shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { AppRow } from '../../../wire/sharing/apps.ts'
 import {
   importAddresses,

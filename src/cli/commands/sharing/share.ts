@@ -9,7 +9,7 @@ import { commandLine, withCommands } from '../../../lib/text/advice.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { appliedPath, shareKey } from '../../../mesh/records/applied-files.ts'
+import { appliedPath, shareKey } from '../../../mesh/apply/applied-files.ts'
 import { appsPath } from '../../../wire/sharing/apps.ts'
 import { sharesPath, type ShareResult, shareStateOf } from '../../../wire/sharing/shares.ts'
 import {

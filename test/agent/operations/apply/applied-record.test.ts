@@ -4,7 +4,7 @@ import t from 'tap'
 import { type OpenRecord, withRecord } from '../../../../src/agent/operations/apply/applied-record.ts'
 import type { OwnApi } from '../../../../src/agent/operations/apply/own-api.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
-import { Applied, type AppliedEntry } from '../../../../src/mesh/records/applied-files.ts'
+import { Applied, type AppliedEntry } from '../../../../src/mesh/apply/applied-files.ts'
 
 t.jobs = 4
 

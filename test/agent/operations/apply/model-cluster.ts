@@ -2,9 +2,9 @@
 import type { OwnApi } from '../../../../src/agent/operations/apply/own-api.ts'
 import { parseDuration } from '../../../../src/lib/duration.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
-import { Applied, partsOfShareKey } from '../../../../src/mesh/records/applied-files.ts'
-import { type HistoryEvent, afterEvent, emptyHistory, restoredHistory } from '../../../../src/mesh/records/history.ts'
-import { type OpenItems, importHistory, shareHistory } from '../../../../src/mesh/records/open-items.ts'
+import { Applied, partsOfShareKey } from '../../../../src/mesh/apply/applied-files.ts'
+import { type HistoryEvent, afterEvent, emptyHistory, restoredHistory } from '../../../../src/mesh/apply/history.ts'
+import { type OpenItems, importHistory, shareHistory } from '../../../../src/mesh/apply/open-items.ts'
 import type { Claims } from '../../../../src/wire/views/audit.ts'
 
 type Fault = 'none' | 'crash' | 'crash after' | 'refusal'

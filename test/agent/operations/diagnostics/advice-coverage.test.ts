@@ -1,7 +1,7 @@
 // Fails for a kind of problem, or a command in printed advice, that nobody has classified. Add a case to test/e2e/diagnostics/advice.test.ts for it.
 import { readdirSync, readFileSync } from 'node:fs'
 import t from 'tap'
-import { problemKinds } from '../../../../src/mesh/records/problem-kinds.ts'
+import { problemKinds } from '../../../../src/mesh/diagnostics/problem-kinds.ts'
 
 const words = (text: string) => text.trim().split(/\s+/)
 const kinds = {

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { ofLeader } from '../../../../src/agent/operations/diagnostics/notified-problems.ts'
 import { inOrder } from '../../../../src/agent/operations/diagnostics/problems.ts'
-import { type ProblemKind, problemKinds } from '../../../../src/mesh/records/problem-kinds.ts'
+import { type ProblemKind, problemKinds } from '../../../../src/mesh/diagnostics/problem-kinds.ts'
 
 /**
  * Found by: `server`, from its tables, store and peer streams; `proxy`, which reports it; `host`, whose sidecar checks the names.

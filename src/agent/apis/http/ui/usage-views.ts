@@ -1,6 +1,6 @@
 /** The views that need the traffic of all services, and not only of the busiest. */
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
-import type { Rates, ServiceTraffic } from '../../../../mesh/records/traffic-summary.ts'
+import type { Rates, ServiceTraffic } from '../../../../mesh/diagnostics/traffic-summary.ts'
 import type { CallRate, RateRow, UsageView } from '../../../../wire/views/ui-views.ts'
 import type { ViewCall } from './view.ts'
 

@@ -1,11 +1,11 @@
-/** Derives from a change of shares or imports the events for the histories (mesh/records/history.ts) that it concerns. */
+/** Derives from a change of shares or imports the events for the histories (mesh/apply/history.ts) that it concerns. */
 import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import type { ExportedServices } from '../../../../mesh/config/config-entry.ts'
 import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import type { IntentionSource, ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
-import { type HistoryEvent, historyId, memberCaller } from '../../../../mesh/records/history.ts'
+import { type HistoryEvent, historyId, memberCaller } from '../../../../mesh/apply/history.ts'
 import { membersOf } from '../../../../mesh/sharing/share-members.ts'
 import { deniedIfExpired, grantsAccess } from '../../../../mesh/sharing/shares.ts'
 import type { Actor } from '../../lib/actor.ts'

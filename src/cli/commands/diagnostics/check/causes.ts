@@ -1,6 +1,6 @@
 /** Hands out the server's problems to the sections of `check`, so that each is printed once. */
-import { kindOf, type Section } from '../../../../mesh/records/problem-kinds.ts'
-import type { Problem } from '../../../../mesh/records/traffic-summary.ts'
+import { kindOf, type Section } from '../../../../mesh/diagnostics/problem-kinds.ts'
+import type { Problem } from '../../../../mesh/diagnostics/traffic-summary.ts'
 import { type Result, resultOf } from './result.ts'
 
 export class Causes {

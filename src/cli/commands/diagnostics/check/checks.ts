@@ -7,7 +7,13 @@ import type { AgentClient } from '../../../../api-client/client.ts'
 import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { messageOf } from '../../../../lib/errors.ts'
 import { noAppCheck, type WhyReport } from '../../../../mesh/explain/why-report.ts'
-import { shortTime, skewLimitsMs, type TrafficSummary, type PeerCondition, type Problem } from '../../../../mesh/records/traffic-summary.ts'
+import {
+  shortTime,
+  skewLimitsMs,
+  type TrafficSummary,
+  type PeerCondition,
+  type Problem,
+} from '../../../../mesh/diagnostics/traffic-summary.ts'
 import type { ImportRow } from '../../../../wire/sharing/imports.ts'
 import { sharesPath, type ShareRow } from '../../../../wire/sharing/shares.ts'
 import { agentProblemsPath } from '../../../../wire/views/status.ts'
@@ -21,7 +27,7 @@ import { askWhy, probeImports } from './import-probes.ts'
 import { passingDespite, pathResults } from './peer-paths.ts'
 import { failed, groupsOf, listedOnce, ok, warning, type Result } from './result.ts'
 import { someCaller, nameKey } from '../../../../mesh/names/service-name.ts'
-import { kindOf, peerOutages } from '../../../../mesh/records/problem-kinds.ts'
+import { kindOf, peerOutages } from '../../../../mesh/diagnostics/problem-kinds.ts'
 import { crashesOnCurves, nodeToInstall } from '../../../../lib/tls/crashing-nodes.ts'
 
 const peersAtOnce = 4

@@ -1,7 +1,7 @@
 /** Turns the handshakes with a peer's gateways into lines of `check`: one for each fault, however many services it concerns. */
 import { setTimeout as delay } from 'node:timers/promises'
-import type { WhyCode } from '../../../../mesh/records/failure-reasons.ts'
-import type { TrafficSummary } from '../../../../mesh/records/traffic-summary.ts'
+import type { WhyCode } from '../../../../mesh/failures/failure-reasons.ts'
+import type { TrafficSummary } from '../../../../mesh/diagnostics/traffic-summary.ts'
 import type { EndpointProbe } from '../../../../wire/proxies/proxy-queries.ts'
 import { trafficWindowMs } from '../../../../wire/proxies/traffic-report.ts'
 import type { Causes } from './causes.ts'

@@ -1,7 +1,7 @@
 /** A line of `isthmus check`. */
 import { type AdviceText, withCommands } from '../../../../lib/text/advice.ts'
 import { listed } from '../../../../lib/text/listed.ts'
-import type { Problem } from '../../../../mesh/records/traffic-summary.ts'
+import type { Problem } from '../../../../mesh/diagnostics/traffic-summary.ts'
 
 export interface Result {
   State: 'ok' | 'warning' | 'failed'

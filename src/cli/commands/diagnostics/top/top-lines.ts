@@ -8,7 +8,7 @@ import {
   type ServiceTraffic,
   type TrafficSummary,
   type UsageRates,
-} from '../../../../mesh/records/traffic-summary.ts'
+} from '../../../../mesh/diagnostics/traffic-summary.ts'
 
 export interface Line {
   text: string

@@ -1,7 +1,7 @@
 /** The live view of `isthmus top` on the alternate screen of a terminal. `close` leaves the terminal as it was. */
 import { emitKeypressEvents, type Key } from 'node:readline'
 import type { ReadStream, WriteStream } from 'node:tty'
-import type { TrafficSummary } from '../../../../mesh/records/traffic-summary.ts'
+import type { TrafficSummary } from '../../../../mesh/diagnostics/traffic-summary.ts'
 import { shortened, sortOrders, topLines, wrapped, type Line, type SortOrder } from './top-lines.ts'
 
 export interface TopScreenOptions {

@@ -1,7 +1,7 @@
 /** Formats the report of `why` and its live test: a line for each step with its sources in brackets, and the next action last. */
 import { withCommands } from '../../../../lib/text/advice.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
-import type { Problem } from '../../../../mesh/records/traffic-summary.ts'
+import type { Problem } from '../../../../mesh/diagnostics/traffic-summary.ts'
 import type { WhyEndpoint, WhyReport, WhyRule, WhyStep } from '../../../../mesh/explain/why-report.ts'
 import { withFlags, type Adviser } from '../../../with-flags.ts'
 import type { ProbeReport } from './probe.ts'

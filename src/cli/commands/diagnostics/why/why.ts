@@ -7,7 +7,7 @@ import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { parseUrl } from '../../../../mesh/explain/edge-admission.ts'
 import { WhyReport } from '../../../../mesh/explain/why-report.ts'
-import type { Problem } from '../../../../mesh/records/traffic-summary.ts'
+import type { Problem } from '../../../../mesh/diagnostics/traffic-summary.ts'
 import { agentCommand, checkFormat, collectTexts, say, withFormat } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
 import { warnOfDetached } from '../../../detached-proxies.ts'
@@ -15,7 +15,7 @@ import { completeSummary } from '../top/top.ts'
 import { doubtForeignAnswer, probe } from './probe.ts'
 import { probeAsProxy } from './proxy-probe.ts'
 import { probeText, reportText, recentLines } from './text.ts'
-import { problemsOfCall } from '../../../../mesh/records/problem-kinds.ts'
+import { problemsOfCall } from '../../../../mesh/diagnostics/problem-kinds.ts'
 
 interface Flags {
   header?: string[]

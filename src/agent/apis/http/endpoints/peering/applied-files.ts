@@ -2,12 +2,12 @@
 import * as z from 'zod'
 import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
 import { hostService } from '../../../../../mesh/catalog/single-host.ts'
-import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../../mesh/records/applied-files.ts'
+import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../../mesh/apply/applied-files.ts'
 import type { Authorizer } from '../../../../../mesh/acl/authorizer.ts'
-import { subjectOf } from '../../../../../mesh/records/history.ts'
+import { subjectOf } from '../../../../../mesh/apply/history.ts'
 import { diffed } from '../../../../../mesh/sharing/differences.ts'
 import { type ImportTarget, readImportTargets } from '../../../../../mesh/sharing/import-items.ts'
-import type { OpenItems } from '../../../../../mesh/records/open-items.ts'
+import type { OpenItems } from '../../../../../mesh/apply/open-items.ts'
 import {
   ApplyRequest,
   DenialRemoval,

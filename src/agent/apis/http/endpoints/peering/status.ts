@@ -11,7 +11,7 @@ import { hostWideNames, type ImportRow } from '../../../../../wire/sharing/impor
 import { isSameName } from '../../../../../mesh/names/service-name.ts'
 import { partnerMeta } from '../../../../../mesh/peering/partner-meta.ts'
 import { type StoredPeering, isAway } from '../../../../../mesh/peering/peering.ts'
-import { Problem } from '../../../../../mesh/records/traffic-summary.ts'
+import { Problem } from '../../../../../mesh/diagnostics/traffic-summary.ts'
 import { partnerStateOf, statusPath, type PartnerStatus, type Status, type StatusProblem } from '../../../../../wire/views/status.ts'
 import { withPending } from '../../../../state/catalog/pending-changes.ts'
 import { describeCertificate } from '../../../../mesh/peering/guest-certificates.ts'

@@ -1,5 +1,5 @@
 /**
- * GET /v1/isthmus/tap: a stream of the requests that the proxies of one service handle (mesh/records/tap.ts). Request paths reveal more
+ * GET /v1/isthmus/tap: a stream of the requests that the proxies of one service handle (mesh/telemetry/tap.ts). Request paths reveal more
  * than the catalog does, so a tap needs `service:write`, with which the token could run such a proxy itself.
  */
 import type { ServerResponse } from 'node:http'
@@ -9,7 +9,7 @@ import { encode } from '../../../../../lib/shape.ts'
 import { relativeTo } from '../../../../../mesh/config/entry-partition.ts'
 import { parseServiceName, type ServiceName } from '../../../../../mesh/explain/why-report.ts'
 import { byteString } from '../../../../../mesh/match/path.ts'
-import { tapLimits, TapLine, type Tap } from '../../../../../mesh/records/tap.ts'
+import { tapLimits, TapLine, type Tap } from '../../../../../mesh/telemetry/tap.ts'
 import { isSameName, shown } from '../../../../../mesh/names/service-name.ts'
 import type { TapReader } from '../../../../mesh/traffic/taps.ts'
 import { badRequest } from '../../errors.ts'

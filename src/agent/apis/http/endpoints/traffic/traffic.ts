@@ -1,7 +1,7 @@
 /** GET /v1/isthmus/traffic: the traffic of the last seconds and the current problems. It is not a blocking query, so clients must poll. */
 import { managementAuthorizer } from '../../../../../mesh/acl/authorizer.ts'
 import type { Wire } from '../../../../../lib/wire-form.ts'
-import type { TrafficSummary } from '../../../../../mesh/records/traffic-summary.ts'
+import type { TrafficSummary } from '../../../../../mesh/diagnostics/traffic-summary.ts'
 import { badRequest } from '../../errors.ts'
 import { filtered, permissions } from '../../needs.ts'
 import { encodedJson } from '../../reply.ts'

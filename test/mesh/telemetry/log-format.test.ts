@@ -2,10 +2,10 @@
 import t from 'tap'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { byteString } from '../../../src/mesh/match/path.ts'
-import { formatNotes, parseFormat, type FormatSettings } from '../../../src/mesh/records/log-format.ts'
-import { LogLines } from '../../../src/mesh/records/log-lines.ts'
-import type { CallFacts, RequestFacts } from '../../../src/mesh/records/request-facts.ts'
-import { Secrets, withoutQueryValues } from '../../../src/mesh/records/secrets.ts'
+import { formatNotes, parseFormat, type FormatSettings } from '../../../src/mesh/telemetry/log-format.ts'
+import { LogLines } from '../../../src/mesh/telemetry/log-lines.ts'
+import type { CallFacts, RequestFacts } from '../../../src/mesh/telemetry/request-facts.ts'
+import { Secrets, withoutQueryValues } from '../../../src/mesh/telemetry/secrets.ts'
 import * as fc from '../../support/fast-check.ts'
 
 const runs = { numRuns: process.env['ISTHMUS_DEEP'] ? 100_000 : 500 }

@@ -5,7 +5,7 @@
 import { addressParts, type CallFacts, type RequestFacts } from './request-facts.ts'
 import { hidden, holdsUrl, withoutUrlSecrets, type Secrets } from './secrets.ts'
 import { defaultTimeFormat, timeFormatter } from './time-format.ts'
-import { failureReasons, type ResponseFlag } from './failure-reasons.ts'
+import { failureReasons, type ResponseFlag } from '../failures/failure-reasons.ts'
 import { defaultPartition } from '../names/partition-name.ts'
 
 export type Value = string | number | undefined

@@ -1,6 +1,6 @@
 // Errors are blamed on the target that has caused them, not on the one to which the calls have moved.
 import t from 'tap'
-import { failingTarget } from '../../../src/mesh/records/failing-target.ts'
+import { failingTarget } from '../../../src/mesh/diagnostics/failing-target.ts'
 
 const [west, south] = [{ peer: 'west' }, { peer: 'south' }]
 const served = (...errors: number[]) => [west, south].map((each, i) => ({ peer: each.peer, errors: errors[i]! }))

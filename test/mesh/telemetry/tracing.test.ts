@@ -1,6 +1,6 @@
 // The headers of traces, and the settings for Envoy's tracers.
 import t from 'tap'
-import { parseTraceparent, readB3 } from '../../../src/mesh/records/trace-context.ts'
+import { parseTraceparent, readB3 } from '../../../src/mesh/telemetry/trace-context.ts'
 import { Tracing, tracingOf } from '../../../src/mesh/config/tracing-settings.ts'
 import * as fc from '../../support/fast-check.ts'
 

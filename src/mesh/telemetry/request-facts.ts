@@ -2,8 +2,8 @@
  * The facts about one finished request or TCP connection, from which access logs, spans, `tap` and the proxy's own log are built. Methods,
  * paths and header values have one character for each byte, and contain no secrets.
  */
-import type { FailureMark } from './failure-marks.ts'
-import type { FailureReason } from './failure-reasons.ts'
+import type { FailureMark } from '../failures/failure-marks.ts'
+import type { FailureReason } from '../failures/failure-reasons.ts'
 
 /** The reason for a failure or denial; empty if the app answered an allowed call. */
 export type Reason = FailureReason | ''

@@ -42,6 +42,13 @@ t.test("another tool's white space changes nothing", async t => {
   }
 })
 
+t.test('the lines are recognized after a tool has removed all comments', async t => {
+  const alias = '240.0.0.1 db\n'
+  const stripped = withBlock(alias, { owner, names }).replaceAll(/ *#.*/g, '').replaceAll(/^\n/gm, '')
+  t.equal(withBlock(stripped, { owner, names }), withBlock(alias, { owner, names }), 'they are repaired')
+  t.equal(withBlock(stripped, undefined), alias, "and removed, except for the operator's alias of a virtual address")
+})
+
 t.test("an operator's line with the same comment stays", async t => {
   const commented = `${own}10.0.0.9 gateway.example # isthmus\n`
   t.equal(withBlock(withBlock(commented, { owner, names }), undefined), commented)

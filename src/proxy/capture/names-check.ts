@@ -1,6 +1,6 @@
 /** Tries the names of `up --dns` as a program of this host would. No partner is called, and no packet to a virtual address leaves the host. */
 import { lookup, Resolver } from 'node:dns/promises'
-import { readFile } from 'node:fs/promises'
+import { readFile, stat } from 'node:fs/promises'
 import { connect } from 'node:net'
 import { text } from 'node:stream/consumers'
 import { hostPort, type HostPort } from '../../lib/net/address.ts'
@@ -31,6 +31,14 @@ export async function checkNames({ dns, isCaptured, wanted }: CheckedNames): Pro
   if (!isCaptured) return []
   const unreached = await callProbe()
   if (unreached) return [unreached]
+  // This process may be root's, which can read the file in any case.
+  if (
+    await stat(hostsPath).then(
+      ({ mode }) => (mode & 0o004) === 0,
+      () => false,
+    )
+  )
+    return [{ code: 'hosts-private' }]
   const { names, taken } = parseHosts(await readFile(hostsPath, 'latin1').catch(() => ''))
   if (names.get(probe.name) !== probe.address) return [{ code: 'block-missing' }]
   if (!(await resolvesTo(probe.name, probe.address))) return [{ code: 'hosts-unread' }]

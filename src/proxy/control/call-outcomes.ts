@@ -4,7 +4,8 @@
  */
 import { LRUCache } from 'lru-cache'
 import { groupBy } from '../../lib/collections/group-by.ts'
-import type { Plan } from '../../mesh/plan/plan.ts'
+import { isHttpLike } from '../../mesh/config/protocol.ts'
+import { isRefusal, type Plan, type SidecarPlan } from '../../mesh/plan/plan.ts'
 import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
 import { type CallCounts, type CallOutcome, outcomeLimits, reportLimits, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 import { wasServed } from './peer-calls.ts'
@@ -41,8 +42,9 @@ export class CallOutcomes {
   add(before: TrafficSample, after: TrafficSample, plan: Plan, isActive: boolean): void {
     if (plan.kind === 'sidecar' && isActive) this.#count(before, after, plan)
     const authorizer = plan.kind === 'sidecar' ? plan.authorizer : undefined
-    // Other intentions may allow the caller now.
-    if (authorizer !== this.#plan.authorizer) for (const row of this.#rows.values()) if (row.side === 'caller') row.failure = undefined
+    // Other intentions or imports may allow the calls now.
+    for (const row of this.isBehind(plan) ? this.#rows.values() : [])
+      if (row.side === 'caller' ? authorizer !== this.#plan.authorizer : isImportedSince(row, plan)) row.failure = undefined
     this.#plan = { revision: plan.revision, ...(authorizer && { authorizer }) }
   }
 
@@ -55,13 +57,13 @@ export class CallOutcomes {
     }).filter(each => Math.min(each.succeededMs ?? Infinity, each.failedMs ?? Infinity) < outcomeLimits.forgetMs)
   }
 
-  #count(before: TrafficSample, after: TrafficSample, plan: Plan & { l7: boolean }): void {
+  #count(before: TrafficSample, after: TrafficSample, plan: SidecarPlan): void {
     const { inbound, upstreams, denied, deniedCallers } = countedBetween(before, after, plan)
     const note = (side: Row['side'], name: UpstreamName, calls: Calls) => this.#note(side, name, calls, after.atMs)
     note('app', { service: '', peer: '' }, ofApp(inbound, denied, plan.l7))
     const answered = answeredBetween(before, after)
     for (const [key, rows] of groupBy(upstreams, each => names.of(each)))
-      note('upstream', rows[0]!, ofUpstream(rows, Boolean(after.counts.get(key)?.requests), answered.get(key)))
+      note('upstream', rows[0]!, ofUpstream(rows, isHttpUpstream(key, plan) || Boolean(after.counts.get(key)?.requests), answered.get(key)))
     const denials = new Map(deniedCallers.toReversed().map(each => [names.of(each), each]))
     const served = servedCallers(before, after)
     const known = [...this.#rows.values()].filter(each => each.side === 'caller')
@@ -89,6 +91,16 @@ export class CallOutcomes {
     else if (row.streak >= outcomeLimits.streak || (row.failedRevision ?? revision) !== revision) row.isRecovered = true
     row.streak = good > 0 ? 0 : row.streak + bad
   }
+}
+
+function isHttpUpstream(name: string, { chains, upstreams }: SidecarPlan): boolean {
+  return isHttpLike(chains.get(name)?.resource.protocol ?? upstreams.get(name)?.resource.protocol ?? 'tcp')
+}
+
+function isImportedSince(row: Row, plan: Plan): boolean {
+  if (row.failure?.counts?.cause?.reason !== 'not-imported' || plan.kind !== 'sidecar') return false
+  const key = names.of(row)
+  return !isRefusal(plan.upstreams.get(key)?.problem) && plan.names.get(key)?.refusal === undefined
 }
 
 function ofApp(counts: CallCounts, denied: number, isHttp: boolean): Calls {

@@ -5,7 +5,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { hostname } from 'node:os'
-import { taggedHostsEntry } from '../../lib/dial/imported-names.ts'
+import { hostsLineTag, taggedHostsEntry } from '../../lib/dial/imported-names.ts'
 import { decodeHostNames, type HostNameTable } from './host-names.ts'
 
 export const hostsPath = '/etc/hosts'
@@ -16,8 +16,24 @@ export const blockEnd = '# END names of "isthmus up --dns"'
 const commentPattern = (comment: string) => new RegExp(`^\\s*#\\s*${comment.slice(2).replaceAll(' ', '\\s+')}`)
 const [beginPattern, endPattern] = [commentPattern(blockBegin), commentPattern(blockEnd)]
 
-export function isBlockLine(line: string): boolean {
-  return beginPattern.test(line) || endPattern.test(line) || taggedHostsEntry(line) !== undefined
+/**
+ * Returns a parser for the entries of the block in this text. A tool may also remove all comments. An entry is then recognized by its twin
+ * with the IPv4-mapped address, which no operator writes for a virtual address.
+ */
+function entryParser(text: string): typeof taggedHostsEntry {
+  const withTag = (line: string) => taggedHostsEntry(`${line.split('#')[0]!}${hostsLineTag}`)
+  const mapped = text.split('\n').flatMap(line => (line.includes('::ffff:') && withTag(line)) || [])
+  const twins = new Set(mapped.map(({ address, name }) => `${address.replace('::ffff:', '')} ${name}`))
+  return line => {
+    const entry = withTag(line)
+    return entry && twins.has(`${entry.address.replace('::ffff:', '')} ${entry.name}`) ? entry : taggedHostsEntry(line)
+  }
+}
+
+/** Returns a test for the lines of the block in this text. */
+export function blockLineTest(text: string): (line: string) => boolean {
+  const entryOf = entryParser(text)
+  return line => beginPattern.test(line) || endPattern.test(line) || entryOf(line) !== undefined
 }
 
 export interface HostsFile {
@@ -36,7 +52,8 @@ export function readHosts(path = hostsPath): string {
 export function parseHosts(text: string): HostsFile {
   const lines = text.split('\n')
   const owner = lines.find(line => beginPattern.test(line))?.replace(beginPattern, '')
-  const own = lines.flatMap(line => taggedHostsEntry(line) ?? []).map(({ address, name }) => `${address} ${name}`)
+  const [entryOf, isBlockLine] = [entryParser(text), blockLineTest(text)]
+  const own = lines.flatMap(line => entryOf(line) ?? []).map(({ address, name }) => `${address} ${name}`)
   const others = lines.filter(line => !isBlockLine(line)).flatMap(line => line.split('#')[0]!.trim().toLowerCase().split(/\s+/).slice(1))
   return {
     owner: owner === undefined ? undefined : Buffer.from(owner, 'latin1').toString().trimEnd(),

@@ -1,6 +1,6 @@
 // The check of a host's names asks the system's resolver, in namespaces with their own /etc.
 import { spawnSync } from 'node:child_process'
-import { writeFileSync } from 'node:fs'
+import { chmodSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { NamesWatch } from '../../../src/proxy/capture/names-watch.ts'
@@ -10,9 +10,10 @@ import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const skip = spawnSync('unshare', ['--net', '--mount', 'ip', 'link']).status !== 0 && 'needs namespaces'
 
-function faultsWith(order: string, route: string): string {
+function faultsWith(order: string, route: string, mode = 0o644): string {
   const cwd = temporaryDirectory('etc')
   writeFileSync(join(cwd, 'hosts'), `${probe.address} ${probe.name} # isthmus\n240.0.0.1 wiki.acme.example # isthmus\n`)
+  chmodSync(join(cwd, 'hosts'), mode)
   writeFileSync(join(cwd, 'resolv.conf'), 'nameserver 127.0.0.1\n')
   writeFileSync(join(cwd, 'nsswitch.conf'), `hosts: ${order}\n`)
   const script = `
@@ -39,6 +40,7 @@ function faultsWith(order: string, route: string): string {
 t.test('the check finds what programs get', { skip }, async t => {
   const local = `local ${probe.address} dev lo`
   t.equal(faultsWith('files dns', local), '', 'the names work')
+  t.equal(faultsWith('files dns', local, 0o600), 'hosts-private', 'only root can read the file')
   t.equal(faultsWith('dns files', local), 'diverted', 'DNS answers an imported name first')
   t.equal(faultsWith('files dns', 'default via 10.0.0.2'), 'routes-missing', 'without the routes, the probe does not take the default one')
 })

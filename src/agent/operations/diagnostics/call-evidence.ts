@@ -8,7 +8,7 @@ import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { identityOf } from '../../../mesh/diagnostics/problem-identity.ts'
 import type { ProblemKind } from '../../../mesh/diagnostics/problem-kinds.ts'
 import { type Problem, type Rates, shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
-import { isShared } from '../../../wire/sharing/imports.ts'
+import { type ImportRow, isShared } from '../../../wire/sharing/imports.ts'
 import type { Subject } from '../../../wire/cluster/notified-problems.ts'
 import { type CallOutcome, outcomeLimits, type TrafficReport, trafficWindowMs } from '../../../wire/proxies/traffic-report.ts'
 import { VisibleTables } from '../../state/catalog/tables/visible-tables.ts'
@@ -30,6 +30,9 @@ const failedCalls: readonly string[] = [
 /** A window ends at a sample, so it can be this long. */
 const longestWindowMs = 1.5 * trafficWindowMs
 
+/** This is longer than the interval of the notifier's polls, and shorter than the time for which a slow call stays in the window. */
+const recentMs = 0.8 * trafficWindowMs
+
 function sideOf({ kind, source, destination }: Subject): CallOutcome['side'] {
   // Without a destination, the calls are denied by a quota, whoever makes them.
   if (kind === 'calls-denied' || kind === 'intention-missing') return destination === '' ? 'app' : 'caller'
@@ -42,7 +45,7 @@ export class CallEvidence {
   readonly #rows: TrafficRows
   readonly #outcomes = new Map<string, Map<string, CallOutcome[]>>()
   #shares: Set<string> | undefined
-  #imports: Set<string> | undefined
+  #imports: Map<string, ImportRow[]> | undefined
 
   constructor(rows: TrafficRows, scene: TrafficScene) {
     this.#rows = rows
@@ -52,6 +55,7 @@ export class CallEvidence {
 
   /** True if the failed calls are still in the window, but calls work again at every proxy that had them. */
   isRecovered(problem: Subject): boolean {
+    if (!failedCalls.includes(problem.kind)) return false
     const failed = this.#outcomesOf(problem).filter(({ failedMs = Infinity }) => failedMs <= longestWindowMs)
     return failed.length > 0 && failed.every(each => each.isRecovered)
   }
@@ -63,7 +67,7 @@ export class CallEvidence {
     const heard = scene.heard.map(each => ({ ...each, reports: each.reports.map(one => ({ ...one, report: lastFailures(one.report) })) }))
     const known = new Set(current.map(identityOf))
     return problemsOf(trafficRows({ ...scene, heard }, by), { lacksGateway: false }, []).flatMap(problem => {
-      const outcomes = known.has(identityOf(problem)) ? [] : this.#outcomesOf(problem)
+      const outcomes = known.has(identityOf(problem)) || !failedCalls.includes(problem.kind) ? [] : this.#outcomesOf(problem)
       const ageMs = Math.min(...outcomes.map(each => (each.failure ? each.failedMs! : Infinity)))
       const isOver = ageMs === Infinity || outcomes.some(({ succeededMs = Infinity }) => succeededMs < ageMs) || this.isGone(problem)
       return isOver ? [] : aged(problem, ageMs)
@@ -77,6 +81,9 @@ export class CallEvidence {
     const traffic = this.#services.get(nameKey(service))?.traffic
     if (traffic?.kind === 'mesh-gateway') return succeeds(traffic)
     const side = sideOf(problem)
+    // The rates cannot tell the connection of a failed HTTP call from a successful TCP call, so they serve only for earlier releases.
+    if (side !== 'caller' && this.#services.get(nameKey(service))?.reports?.some(each => each.outcomes))
+      return this.#outcomesOf(problem).some(({ succeededMs = Infinity }) => succeededMs <= recentMs)
     if (side === 'upstream') return succeeds(traffic?.upstreams.find(each => shown(each) === destination))
     if (side === 'app') return succeeds(traffic, traffic?.denied)
     // The quieter callers of a peer share a row without a name.
@@ -96,10 +103,9 @@ export class CallEvidence {
     if (side === 'upstream' && !destination.includes('@'))
       return !destination.includes('/') && peer === '' && tables.connectInstances(destination).value.length === 0
     if (side === 'upstream') {
-      this.#imports ??= new Set(
-        importRows(tables).flatMap(row => (isShared(row) && row.Consent !== 'refused' ? nameKey(`${row.Service}@${row.Peer}`) : [])),
-      )
-      return !this.#imports.has(nameKey(destination))
+      this.#imports ??= groupBy(importRows(tables).filter(isShared), row => nameKey(`${row.Service}@${row.Peer}`))
+      // Calls to a shared service may be refused because it is not imported.
+      return !this.#imports.get(nameKey(destination))?.some(row => row.Consent !== 'refused' || problem.kind === 'upstream-refusing')
     }
     if (peer === '') return false
     this.#shares ??= new Set(
@@ -123,7 +129,6 @@ export class CallEvidence {
 
   #outcomesOf(problem: Subject): CallOutcome[] {
     const service = nameKey(problem.service)
-    if (!failedCalls.includes(problem.kind)) return []
     if (!this.#outcomes.has(service)) {
       const all = this.#services.get(service)?.reports?.flatMap(each => each.outcomes ?? []) ?? []
       this.#outcomes.set(
@@ -164,7 +169,7 @@ function lastFailures(report: TrafficReport): TrafficReport {
 
 /** A denial may be intended, so it is only a warning between calls, and is not kept beyond the time when its state becomes unknown. */
 function aged(problem: Problem, ageMs: number): Problem[] {
-  const [age, isDenial] = [shortTime(ageMs), sideOf(problem) === 'caller']
+  const [age, isDenial] = [shortTime(ageMs), sideOf(problem) === 'caller' || problem.kind === 'upstream-refusing']
   if (ageMs < outcomeLimits.unknownMs) {
     const advice = `The last call was ${age} ago, and none has succeeded since. ${problem.advice}`
     return [{ ...problem, advice, ...(isDenial && { severity: 'warning' }) }]

@@ -16,6 +16,7 @@ export function namesFaultCause({ code, detail }: NamesFault): string {
     'other-listener': 'another program or firewall rule gets the connections to virtual addresses',
     'not-captured': `the connections to virtual addresses do not reach the sidecars (${detail})`,
     'block-missing': `${hostsPath} does not have the names`,
+    'hosts-private': `not every user may read ${hostsPath}, which needs the mode 644`,
     'hosts-unread': `programs do not read ${hostsPath}, so ${orderAdvice}`,
   }
   return Object.hasOwn(causes, code) ? causes[code]! : `their check fails with ${code}`
@@ -43,7 +44,7 @@ export function namesProblem(node: string, fault: NamesFault, up = 'isthmus up')
   if (code === 'missing')
     return problem(
       `${hostsPath} on ${node} lacks ${some}.`,
-      `A host has at most ${hostNameLimits.names} names. A wildcard gives names to ${hostNameLimits.imported} services of a partner, and only to those whose name is one DNS label. Import others one by one. To see another cause: ${up}`,
+      `If the file cannot be written, this says why: ${up} --dns. Otherwise a limit applies: a host has ${hostNameLimits.names} names, and a wildcard gives names to ${hostNameLimits.imported} services of a partner, if their name is one DNS label. Import others one by one.`,
     )
   return problem(
     `The names of --dns do not work on ${node}: ${namesFaultCause(fault)}.`,

@@ -119,6 +119,7 @@ async function startVendor(t: Test, customers = 1) {
       sidecar.metrics.denials({ service: caller, peer: 'customer-0' }, 'denied-by-default').count += 1
     },
     callUpstream: (status: 2 | 5) => (sidecar.metrics.requests('outbound', 'api').byClass[status].count += 1),
+    connect: () => (sidecar.metrics.connections('inbound').count += 1),
     restartSidecar: () => (sidecar = startSidecar()),
     problems: async () =>
       (await traffic.causes(managementAuthorizer)).map(each => `${each.severity} ${each.kind}: ${each.text} ${each.advice}`),
@@ -158,7 +159,7 @@ t.test('an app with 1% errors posts at most once in an hour', async t => {
 })
 
 t.test('an app that fails its rare calls is a problem until a call succeeds', async t => {
-  const { pass, answer, problems, restartSidecar } = await startVendor(t)
+  const { pass, answer, problems, restartSidecar, connect } = await startVendor(t)
   answer(2, 50)
   await pass(30)
   answer(5)
@@ -171,6 +172,8 @@ t.test('an app that fails its rare calls is a problem until a call succeeds', as
   t.strictSame(await pass(60, () => answer(5), 60), ['Began app-failing'], 'the next failure is posted again')
   restartSidecar()
   t.strictSame(await pass(120), [], 'a restart of the sidecar ends nothing')
+  connect()
+  t.strictSame([...(await pass(5)), ...(await pass(60, () => answer(5), 60))], [], 'nor does the connection of a failed call')
   answer(2)
   t.strictSame(await pass(45), ['Ended app-failing'], 'one successful call does')
 })

@@ -47,6 +47,9 @@ export function registerTop(program: Command, context: CliContext): void {
     .addOption(new Option('--sort <order>', 'order of the services in the table').choices(sortOrders).default('problems'))
 }
 
+/** A monitor that runs `check` must learn soon that the agent hangs. */
+const idleTimeoutMs = 20_000
+
 type Query = { name?: string[]; limit: number; causes?: 'true' }
 
 /** Polls the summary until all proxies have begun to report, or until `waitMs` has passed. */
@@ -97,7 +100,7 @@ async function showLive(call: AgentCall<Flags>, output: WriteStream, everyMs: nu
 }
 
 async function ask(client: AgentClient, query: Query, signal?: AbortSignal): Promise<{ json: unknown; summary: TrafficSummary }> {
-  const json = await doing('reading the traffic', client.json('GET', '/v1/isthmus/traffic', { query, signal }))
+  const json = await doing('reading the traffic', client.json('GET', '/v1/isthmus/traffic', { query, signal, timeoutMs: idleTimeoutMs }))
   const { data, error } = TrafficSummary.safeParse(withOwnKeys(json))
   if (error)
     throw new UserError(`this version cannot read the response of ${client.address}: unexpected ${error.issues[0]!.path.join('.')}`)

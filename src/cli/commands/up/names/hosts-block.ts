@@ -3,7 +3,7 @@ import { spawnSync } from 'node:child_process'
 import { hostsLineTag } from '../../../../lib/dial/imported-names.ts'
 import { overwriteFile, replaceFile } from '../../../../lib/host/replace-file.ts'
 import type { HostNameTable } from '../../../../wire/dns/host-names.ts'
-import { blockBegin, blockEnd, hostsPath, isBlockLine, parseHosts, readHosts } from '../../../../wire/dns/hosts-file.ts'
+import { blockBegin, blockEnd, blockLineTest, hostsPath, parseHosts, readHosts } from '../../../../wire/dns/hosts-file.ts'
 import { toolEnvironment } from '../installation.ts'
 
 const withoutSpaces = (text: string) => text.replaceAll(/[ \t\r]/g, '')
@@ -14,6 +14,7 @@ const withoutSpaces = (text: string) => text.replaceAll(/[ \t\r]/g, '')
  */
 export function withBlock(text: string, block: { owner: string; names: HostNameTable } | undefined): string {
   const lines = text.split(/(?<=\n)/)
+  const isBlockLine = blockLineTest(text)
   const others = lines.filter(line => !isBlockLine(line)).join('')
   if (!block) return others
   const { taken } = parseHosts(text)

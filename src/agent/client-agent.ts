@@ -142,7 +142,7 @@ export async function wireClient(given: AgentConfig, settings: JoinSettings, opt
   const collect = (registered: string[]) => askForPending(connection, registered)
   const needsHost = () => dnsAddressMeta in config.nodeMeta
   const managed = closing.keep(new ManagedServices({ localAgent, collect, sidecarsToken, needsHost, clock, logger }))
-  void managed.start()
+  managed.start()
   const read = async (open: readonly Subject[]) => ofClientAgent(nodeName, connection.isUp, open)
   const parts = {
     config: facts,

@@ -299,7 +299,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     meshMetrics(metrics, { tables, peerings, ca, traffic, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
     await closing.keep(backup).completeRestore({ isAlone: servers.isAlone })
-    void managed.start()
+    managed.start()
     closing.keep(serveHostMetrics(config.telemetry.hostMetricsAddress, parts, logger))
     const clusterName = () => `${datacenter}-${ca.trustDomain.slice(0, 8)}`
     if (config.backupDir) {

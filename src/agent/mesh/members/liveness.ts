@@ -16,6 +16,7 @@ import { LivenessRules, livenessTimes } from './liveness-rules.ts'
 import type { Member, MemberTable } from './members.ts'
 import type { NodeRecords } from './node-records.ts'
 import { aloneView, type ServerView } from './server-view.ts'
+import { PeriodicTask } from '../../state/lib/periodic-task.ts'
 
 export interface LivenessOptions {
   members: MemberTable
@@ -73,7 +74,7 @@ export class Liveness {
   /** The servers that were alive at the last beat. */
   #living: ReadonlySet<string> = new Set()
   #beatAtMs: number
-  #timer: Timer | undefined
+  readonly #beating: PeriodicTask | undefined
   #closed = false
 
   constructor(options: LivenessOptions) {
@@ -83,7 +84,11 @@ export class Liveness {
     this.#clock = sleepAware(options.clock)
     this.#view = options.view ?? aloneView
     this.#beatAtMs = this.#clock.monotonicMs()
-    if (!options.isDriven) this.#beatLater()
+    if (options.isDriven) return
+    this.#beating = new PeriodicTask({ everyMs: livenessTimes.beatMs, clock: options.clock, logger: options.logger }, () => {
+      this.beat()
+      options.onBeat?.()
+    })
   }
 
   /** Records a new connection of a node. When it ends, call `close` on the result with how long it had been silent. */
@@ -164,17 +169,9 @@ export class Liveness {
   }
 
   close(): void {
-    this.#timer?.cancel()
+    this.#beating?.stop()
     this.#closed = true
     for (const each of this.#leaving.values()) each.cancel()
-  }
-
-  #beatLater(): void {
-    this.#timer = this.#options.clock.after(livenessTimes.beatMs, () => {
-      this.#beatLater()
-      this.beat()
-      this.#options.onBeat?.()
-    })
   }
 
   /** Evaluates the liveness of all nodes. It must run every `livenessTimes.beatMs`. */

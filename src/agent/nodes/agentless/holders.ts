@@ -3,7 +3,7 @@
  * is never registered, and a deregistered proxy keeps its token and its cache. Access reports and evictions read these records.
  */
 import { hash } from 'node:crypto'
-import type { Clock, Timer } from '../../../lib/clock.ts'
+import type { Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { Op, Store } from '../../state/store/store.ts'
@@ -11,6 +11,7 @@ import { putRecord } from '../../state/catalog/commit.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { Holder } from '../../state/catalog/records.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { PeriodicTask } from '../../state/lib/periodic-task.ts'
 
 const deletionsAtOnce = 50
 const upkeepMs = 60_000
@@ -37,21 +38,20 @@ export class Holders {
     const id = hash('sha256', identity).slice(0, 24)
     const key = keys.holder(facts.service, id)
     const failed = (error: unknown) => logger.debug({ error: messageOf(error) }, 'failed to write the record of a proxy')
-    let timer: Timer
     let written: Promise<{ revision: number } | void> | undefined
     const renew = (isForced = false) => {
-      timer = clock.after(upkeepMs, () => renew())
       const neededMs = clock.nowMs() + leafTtlMs() + upkeepMs
       if (!isForced && (tables.holders.get(facts.service, id).value?.untilMs ?? 0) >= neededMs) return
       written = store.txn({ ops: [putRecord(key, { ...facts, id, untilMs: neededMs + leafTtlMs() / 4 })] }).catch(failed)
       this.#prune().catch(failed)
     }
     renew(facts.process !== undefined)
+    const renewal = new PeriodicTask({ everyMs: upkeepMs, clock, logger }, () => renew())
     const remove = async () => {
       const modRevision = (await written)?.revision
       if (modRevision) await store.txn({ compare: [{ key, modRevision }], ops: [{ op: 'delete', key }] })
     }
-    return { close: () => timer.cancel(), remove: () => void remove().catch(failed) }
+    return { close: () => renewal.stop(), remove: () => void remove().catch(failed) }
   }
 
   /** Deletes the matching records. Returns false if there are none. */

@@ -17,6 +17,7 @@ import { sidecarId } from '../../../mesh/names/service-name.ts'
 import type { LocalAgent } from '../../nodes/local/local-agent.ts'
 import { nameTaken } from '../../mesh/sharing/apps.ts'
 import type { SidecarsToken } from './sidecars-token.ts'
+import { PeriodicTask } from '../../state/lib/periodic-task.ts'
 
 export interface ManagedServicesOptions {
   localAgent: LocalAgent
@@ -36,7 +37,8 @@ const pollMs = 50
 export class ManagedServices {
   readonly #options: ManagedServicesOptions
   readonly #locks = new KeyedMutex()
-  readonly #stop = new AbortController()
+  #settling: PeriodicTask | undefined
+  #isClosed = false
 
   constructor(options: ManagedServicesOptions) {
     this.#options = options
@@ -47,15 +49,15 @@ export class ManagedServices {
   }
 
   /** Runs `settleAll` now, and then periodically. */
-  async start(): Promise<void> {
-    while (!this.#stop.signal.aborted) {
-      await this.settleAll()
-      await pause(this.#options.clock, settleEveryMs, this.#stop.signal)
-    }
+  start(): void {
+    const { clock, logger } = this.#options
+    if (!this.#isClosed)
+      this.#settling = new PeriodicTask({ everyMs: settleEveryMs, firstMs: 'now', clock, logger }, () => this.settleAll())
   }
 
   close(): void {
-    this.#stop.abort()
+    this.#isClosed = true
+    this.#settling?.stop()
   }
 
   /** Returns the settings of a managed service's sidecar. */
@@ -197,7 +199,7 @@ export class ManagedServices {
     const { clock } = this.#options
     const endMs = clock.monotonicMs() + limitMs
     while (!(await test())) {
-      if (signal?.aborted || this.#stop.signal.aborted || clock.monotonicMs() > endMs) return false
+      if (signal?.aborted || this.#isClosed || clock.monotonicMs() > endMs) return false
       await pause(clock, pollMs)
     }
     return true

@@ -69,8 +69,8 @@ export class CallEvidence {
     return problemsOf(trafficRows({ ...scene, heard }, by), { lacksGateway: false }, []).flatMap(problem => {
       const outcomes = known.has(identityOf(problem)) || !failedCalls.includes(problem.kind) ? [] : this.#outcomesOf(problem)
       const ageMs = Math.min(...outcomes.map(each => (each.failure ? each.failedMs! : Infinity)))
-      const isOver = ageMs === Infinity || outcomes.some(({ succeededMs = Infinity }) => succeededMs < ageMs) || this.isGone(problem)
-      return isOver ? [] : aged(problem, ageMs)
+      const hasEnded = ageMs === Infinity || outcomes.some(({ succeededMs = Infinity }) => succeededMs < ageMs) || this.isGone(problem)
+      return hasEnded ? [] : aged(problem, ageMs)
     })
   }
 

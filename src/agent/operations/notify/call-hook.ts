@@ -1,4 +1,5 @@
 /** Calls a webhook. Its URL is a secret, so it stays in its file, and no result contains a part of it. */
+import { hash } from 'node:crypto'
 import { once } from 'node:events'
 import { readFile } from 'node:fs/promises'
 import type { IncomingMessage } from 'node:http'
@@ -26,7 +27,7 @@ export async function callHook(
   clock: Clock,
   closed: AbortSignal,
 ): Promise<CallFailure | undefined> {
-  const url = hookUrl(await readFile(file, 'utf8').catch(() => ''))
+  const url = await urlIn(file)
   if (!url) return { cause: `${file} cannot be read, or has no http or https URL` }
   let failure: CallFailure | undefined
   for (const body of message ? bodiesFor(url, message) : [undefined]) {
@@ -35,6 +36,14 @@ export async function callHook(
   }
   return failure
 }
+
+/** Returns a fingerprint of the file's URL, which may be stored. */
+export async function receiverIn(file: string): Promise<string | undefined> {
+  const url = await urlIn(file)
+  return url ? hash('sha256', url.href).slice(0, 8) : undefined
+}
+
+const urlIn = async (file: string) => hookUrl(await readFile(file, 'utf8').catch(() => ''))
 
 async function send(url: URL, body: object | undefined, clock: Clock, closed: AbortSignal): Promise<CallFailure | undefined> {
   const payload = body && Buffer.from(JSON.stringify(body))

@@ -14,7 +14,7 @@ import { PeriodicTask } from '../../state/lib/periodic-task.ts'
 import { batches } from '../../state/store/batches.ts'
 import { parseRecord } from '../../state/store/large-records.ts'
 import type { Op, Store } from '../../state/store/store.ts'
-import { type CallFailure, callHook } from './call-hook.ts'
+import { type CallFailure, callHook, receiverIn } from './call-hook.ts'
 import { type Notification, notification, type Sender } from './message.ts'
 import { type Changes, type Pending, pollMs, type Posted, ProblemChanges } from './problem-changes.ts'
 
@@ -42,8 +42,8 @@ export class Notifier {
   readonly #polling: PeriodicTask | undefined
   #changes = new ProblemChanges()
   #isRestored = false
-  /** The message that the receiver has not accepted yet, and the writes that record it. A test message has none. */
-  #unsent: { message: Notification; ops: Op[] } | undefined
+  /** The message that the receiver has not accepted yet, and the changes in it. A test message has none. */
+  #unsent: { message: Notification; changes?: Changes } | undefined
   #retry = { atMs: 0, delayMs: pollMs }
   #heartbeatAtMs = 0
 
@@ -65,8 +65,8 @@ export class Notifier {
       throw new MeshError('bad-request', 'This agent has no webhook. Set one with "isthmus up --notify", or notify_url_file.')
     if (config.notifyUrlFile) {
       const message = notification(config, clock.nowMs())
-      if (await this.#call('notify', config.notifyUrlFile, message)) this.#unsent ??= { message, ops: [] }
-      else if (this.#unsent?.ops.length === 0) this.#unsent = undefined
+      if (await this.#call('notify', config.notifyUrlFile, message)) this.#unsent ??= { message }
+      else if (!this.#unsent?.changes) this.#unsent = undefined
       this.#retry = { atMs: 0, delayMs: pollMs }
     }
     if (this.#failures.has('notify')) return this.failures
@@ -106,15 +106,16 @@ export class Notifier {
   async #post(file: string): Promise<ProblemReading> {
     const { config, clock } = this.#options
     const reading = await this.#restore().then(() => this.#read(this.#changes.open), unreadable)
-    const pending = this.#changes.observe(reading)
+    const receiver = await receiverIn(file)
+    const pending = this.#changes.observe(reading, receiver)
     // A store that does not answer would delay the message about it.
     if (reading.obstacle === undefined) await this.#store(Array.from(pending, pendingOp))
-    const due = this.#unsent?.ops.length ? undefined : this.#changes.take()
+    const due = this.#unsent?.changes ? undefined : this.#changes.take()
     if (due) {
-      this.#unsent = { message: notification(config, clock.nowMs(), due), ops: postedOps(due) }
+      this.#unsent = { message: notification(config, clock.nowMs(), due), changes: due }
       this.#retry = { atMs: 0, delayMs: pollMs }
     }
-    await this.#send(file)
+    await this.#send(file, receiver)
     return reading
   }
 
@@ -136,7 +137,7 @@ export class Notifier {
     }
   }
 
-  async #send(file: string): Promise<void> {
+  async #send(file: string, receiver: string | undefined): Promise<void> {
     const { clock } = this.#options
     const unsent = this.#unsent
     if (!unsent || clock.monotonicMs() < this.#retry.atMs) return
@@ -148,7 +149,9 @@ export class Notifier {
     }
     this.#unsent = undefined
     this.#retry = { atMs: 0, delayMs: pollMs }
-    await this.#store(unsent.ops)
+    if (!unsent.changes) return
+    for (const each of unsent.changes.began) each.receiver = receiver
+    await this.#store(postedOps(unsent.changes))
   }
 
   /** A failed write must not keep a message back, because the message may be about a full disk. */

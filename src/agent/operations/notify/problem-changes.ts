@@ -18,6 +18,8 @@ export interface Posted {
   causes?: string[]
   /** True once a message has said that its state is unknown. */
   isUnknown?: boolean
+  /** The fingerprint of the URL that has accepted it. Records of format 9 have none. */
+  receiver?: string | undefined
 }
 
 /** A problem that is not posted yet. A poll without it subtracts one, so a problem that is present most of the time becomes due, too. */
@@ -65,8 +67,11 @@ export class ProblemChanges {
     return Array.from(this.#posted.values(), each => each.problem)
   }
 
-  /** Returns the pending problems that have changed, by id. One that is no longer pending is undefined. */
-  observe({ problems, states, isComplete }: ProblemReading): Map<string, Pending | undefined> {
+  /**
+   * Returns the pending problems that have changed, by id. One that is no longer pending is undefined. A problem that was posted to
+   * another `receiver` is pending again.
+   */
+  observe({ problems, states, isComplete }: ProblemReading, receiver: string | undefined): Map<string, Pending | undefined> {
     const present = Array.from(
       groupBy(problems, each => identityOf(each.problem)),
       entryOf,
@@ -75,7 +80,8 @@ export class ProblemChanges {
     for (const entry of present) {
       const posted = this.#posted.get(entry.id)
       if (posted) posted.causes ??= entry.causes
-      if (!isNews(entry, posted)) continue
+      const hasOtherReceiver = receiver !== undefined && (posted?.receiver ?? receiver) !== receiver
+      if (!hasOtherReceiver && !isNews(entry, posted)) continue
       const pending = { entry, polls: (this.#pending.get(entry.id)?.polls ?? 0) + 1 }
       this.#pending.set(entry.id, pending)
       changed.set(entry.id, pending)

@@ -1,5 +1,5 @@
 // What a receiver on loopback gets from the notifier, on a fake clock.
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import t, { type Test } from 'tap'
 import { ofClientAgent, ofLeader } from '../../../../src/agent/operations/diagnostics/notified-problems.ts'
 import { type Found, inOrder } from '../../../../src/agent/operations/diagnostics/problems.ts'
@@ -120,6 +120,21 @@ t.test('a failing receiver gets the same message again, and later changes afterw
   t.strictSame([...new Set(failed.map(each => each.ID))], [delivered[0]!.ID], 'retries have one id')
   t.strictSame(notifier().failures, [], 'the warning ends')
   t.ok(receiver.beats > beats, 'and the heartbeat resumes')
+})
+
+t.test('a new receiver is told of the problems that last, once', async t => {
+  const { receiver, config, pass, restart } = await scene(t)
+  const changeUrl = () => writeFileSync(config.notifyUrlFile, `${readFileSync(config.notifyUrlFile, 'utf8').trim()}-new`)
+  t.strictSame(counts(await pass(40, [away('acme')])), ['1 began, 0 ended'])
+  changeUrl()
+  await restart()
+  t.strictSame(counts(await pass(120)), ['1 began, 0 ended'])
+  const { reply } = receiver
+  receiver.reply = () => ({ status: 404 })
+  await pass(40, [away('globex')])
+  receiver.reply = reply
+  changeUrl()
+  t.strictSame(counts(await pass(120)), ['1 began, 1 ended'], 'a message that only the corrected URL has accepted is not repeated')
 })
 
 t.test('failures name their cause, and no part of the URL', async t => {

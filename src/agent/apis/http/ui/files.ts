@@ -76,7 +76,7 @@ export class UiFiles {
 /** Reads all files at once, so that they stay consistent even if the package is replaced later. */
 function readFiles(): Map<string, Buffer> | undefined {
   // The first path applies in the bundled program, the second in the unbundled library.
-  const folders = ['./', '../../../../../bin/ui/'].map(each => new URL(each, import.meta.url))
+  const folders = ['../ui/', '../../../../../bin/ui/'].map(each => new URL(each, import.meta.url))
   const folder = folders.find(each => existsSync(new URL('index.html.gz', each)))
   try {
     return folder && new Map(readdirSync(folder).map(name => [name.slice(0, -'.gz'.length), readFileSync(new URL(name, folder))]))

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { viewsPath } from '../../../../../src/wire/views/ui-views.ts'
 import { agentWithHttp } from '../../../../support/scenes/agent-parts.ts'
-import { call, cliPath } from '../../../../support/processes.ts'
+import { call, cliPath, ClusterProcess } from '../../../../support/processes.ts'
 
 async function agentWith(t: Test, config: Record<string, unknown>, dev = false) {
   const agent = await agentWithHttp({ config, dev })
@@ -17,6 +17,12 @@ t.test('the UI is off unless it is enabled, or the agent runs with --dev', async
   t.match(await (await agentWith(t, { ui_config: { enabled: false } }, true))('/ui/'), { status: 404 })
   t.match(await (await agentWith(t, {}, true))('/ui/'), { status: 200 })
   t.match(await (await agentWith(t, { ui: true, ui_content_path: 'a/b' }))('/a/b/'), { status: 200 })
+})
+
+t.test('the bundled program finds the files that it serves', async t => {
+  const cluster = await ClusterProcess.start('east', { ui_config: { enabled: true } })
+  t.teardown(() => cluster.stop())
+  t.match(await call(cluster.ports.http, '/ui/'), { status: 200, text: /<!doctype html>/i })
 })
 
 t.test('the page has a strict policy, and links of other sites may lead to it, but not to data', async t => {

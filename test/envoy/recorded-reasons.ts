@@ -59,6 +59,9 @@ export const reasons: Record<string, Row[]> = {
     [/^(?:0[2356]|13) mgw-dc2 .*\[api\..*\.alpn_protocols$/, lacking, 'http/1.1'],
     [/^(?:07 mgw-dc2 .*\[api|13 mgw-dc2 .*\[apih2)\..*\.alpn_protocols$/, lacking, 'h2,http/1.1'],
   ],
+  'A caller of an exposed path cannot name another path in a header.': [
+    [/^09 tp-sidecar listener\[exposed_path_.*\.request_headers_to_remove$/, lacking, /^x-original-url,/],
+  ],
   'A failover target keeps all calls while it has one healthy endpoint.': [[/\.policy\.overprovisioning_factor$/, lacking, '1000000']],
   'A gateway dials no unhealthy gateway of a peer, even if most are unhealthy.': [
     [/ mgw-dc1 cluster.*\.healthy_panic_threshold$/, lacking, '{}'],

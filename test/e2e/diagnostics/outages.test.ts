@@ -170,7 +170,12 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
       cause: () => occupy(publicPort, createHttpServer()),
       vendor: 'stopped',
       acme: /^critical peer-silent: .*without TLS.*$/,
-      repair: () => occupy(0).then(() => vendor.up()),
+      async repair() {
+        await occupy(0)
+        await vendor.up()
+        // The calls that failed during the outage stay a problem until one succeeds.
+        await working()
+      },
     },
     'the vendor offboards the customer': {
       cause: () => vendor.must('peering offboard --name acme'),

@@ -15,7 +15,8 @@ export const stopMachines = () => Promise.all(started.map(each => each.stop()))
 
 /** Starts an app on port 3000 that answers with `name`, in new namespaces. /etc/hosts is a file of its own there, as in a container. */
 async function namespaceWithApp(name: string) {
-  const script = `http.createServer((_, response) => response.end('${name}')).listen(3000, '127.0.0.1', () => console.log('listening'))`
+  // With Node's default limit, the app itself would refuse a long URL before a proxy has seen the Host.
+  const script = `http.createServer({ maxHeaderSize: 2 ** 20 }, (_, response) => response.end('${name}')).listen(3000, '127.0.0.1', () => console.log('listening'))`
   const hostsFile = join(temporaryDirectory('etc'), 'hosts')
   writeFileSync(hostsFile, '127.0.0.1 localhost\n::1 localhost\n')
   const prepare = 'ip link set lo up && mount --bind "$2" /etc/hosts && exec "$0" -e "$1"'

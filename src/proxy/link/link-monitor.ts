@@ -25,6 +25,8 @@ export class LinkMonitor implements LinkFacts {
   /** The RTT without the connection's own queue, and the last measurement; 0 before the first one. */
   rttMs = 0
   sampleMs = 0
+  /** The shortest measurement so far, which reflects the length of the path. */
+  shortestSampleMs = Infinity
   /** When `rttMs` was last measured without a queue. */
   confirmedAtMs: number
   received = 0
@@ -147,6 +149,7 @@ export class LinkMonitor implements LinkFacts {
     this.isPinging = false
     this.previousSampleMs = this.sampleMs
     this.sampleMs = Math.max(0.001, this.clock.monotonicMs() - this.pingedAtMs)
+    this.shortestSampleMs = Math.min(this.shortestSampleMs, this.sampleMs)
     this.sampleBytes = this.transferred - this.bytesAtPing
     if (!this.isBusy) this.confirm(Math.min(this.sampleMs, this.unloadedSampleMs))
     else if (this.rttMs === 0 || this.sampleMs < this.rttMs) this.rttMs = this.sampleMs

@@ -40,8 +40,8 @@ export interface AddressOwner<Lease> {
  */
 const serverIdleKeptMs = 600_000
 /**
- * A connection is lagging if its RTT exceeds the best one times `factor` plus `marginMs`. The margin is wide, because the instance behind a
- * lagging connection gets no requests.
+ * A connection is lagging if its RTT exceeds, by `factor` and `marginMs`, both that of the best connection and its own shortest one. So
+ * only a queue counts, and not a long path. The margin is wide, because the instance behind a lagging connection gets no requests.
  */
 const lagging = { factor: 1.5, marginMs: 100 } as const
 
@@ -238,6 +238,7 @@ export class AddressConnections<Lease> {
     this.#hasLatePing = hasSilent || multiplexed.some(({ isCongested }) => isCongested)
     this.#setSilent(hasSilent && multiplexed.every(({ isSilent }) => isSilent))
     if (this.isWarm) markLagging(multiplexed)
+    else for (const each of multiplexed) each.isLagging = false
   }
 
   forgetUnusedInstances(): void {
@@ -399,7 +400,12 @@ function isOpenAndMultiplexed({ isMultiplexed, state }: PooledConnection): boole
 function markLagging(connections: readonly PooledConnection[]): void {
   const lagOf = ({ link, requests }: PooledConnection) => (requests > 0 ? link!.lagMs : link!.rttMs)
   const leastMs = Math.min(...connections.map(each => (each.isSilent ? 0 : lagOf(each)) || Infinity))
-  for (const each of connections) each.isLagging = lagOf(each) > leastMs * lagging.factor + lagging.marginMs
+  for (const each of connections) {
+    const link = each.link!
+    each.isLagging = lagOf(each) > Math.max(leastMs, link.shortestSampleMs) * lagging.factor + lagging.marginMs
+    // The delay may have been a brief pause of either end. Without traffic, the next routine ping would show that only after many seconds.
+    if (each.isLagging && !link.isBusy && !link.isIdle) link.ping()
+  }
 }
 
 /**

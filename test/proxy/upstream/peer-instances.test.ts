@@ -8,7 +8,10 @@ import t, { type Test } from 'tap'
 import { Balance } from '../../../src/mesh/routing/balance-settings.ts'
 import { instanceKeyOf } from '../../../src/mesh/snapshot/instance-keys.ts'
 import type { Endpoint, UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
+import { linkLimits, linkProfiles } from '../../../src/proxy/link/timing.ts'
 import { freePorts } from '../../support/free-ports.ts'
+import { setLimits } from '../../support/limits.ts'
+import { startRelay } from '../../support/network/relay.ts'
 import {
   apiId,
   apiSni,
@@ -134,6 +137,33 @@ for (const protocol of ['http', 'http2']) {
     statuses.fill(500)
     await spread(60)
     t.equal(await metricOf(scene.web, 'isthmus_proxy_ejected_endpoints(?=.*many)'), 2, 'two of four')
+  })
+}
+
+for (const protocol of ['http', 'http2', 'tcp']) {
+  t.test(`${protocol}: an instance that is far from its gateway gets its share`, async t => {
+    const { endpoints, tellGateway, spreads } = await start(t, protocol)
+    const far = await startRelay(t, endpoints[0]!.port, 80)
+    await tellGateway(endpoints.with(0, { ...endpoints[0]!, port: far.port }))
+    await t.resolves(spreads({ 0: 10, 1: 10, 2: 10, 3: 10 }), 'also after its connection was measured')
+  })
+
+  t.test(`${protocol}: calls avoid an instance whose path has become slow, and return without waiting for a routine ping`, async t => {
+    // Connections are measured at every check, and in no other routine way. No ping is ever overdue.
+    setLimits(t, linkLimits, { measureEveryMs: 0, overdueMs: 60_000 })
+    setLimits(t, linkProfiles.sidecarToGateway, { unusedPingMs: Infinity, failoverPingMs: Infinity, awaitedPingMs: Infinity })
+    const { endpoints, tellGateway, spread, spreads } = await start(t, protocol)
+    const path = await startRelay(t, endpoints[0]!.port)
+    await tellGateway(endpoints.with(0, { ...endpoints[0]!, port: path.port }))
+    await spreads({ 0: 2, 1: 2, 2: 2, 3: 2 })
+    path.setDelay(250)
+    await t.resolves(
+      until(async () => (await spread(12))[0] === undefined),
+      'the others serve all calls',
+    )
+    linkLimits.measureEveryMs = Infinity
+    path.setDelay(0)
+    await t.resolves(spreads({ 0: 2, 1: 2, 2: 2, 3: 2 }), 'then all four serve')
   })
 }
 

@@ -13,6 +13,8 @@ export interface Relay {
   loseAnswers(): void
   /** Holds back all data, as TCP does during an outage, until the returned function is called. */
   blackOut(): () => void
+  /** Changes the delay. Data that is under way keeps its order. */
+  setDelay(ms: number): void
   /** Bytes that servers have sent, for each connection in the order of their opening. */
   answered: number[]
   /** Ends the existing connections. */
@@ -27,7 +29,15 @@ export async function startRelay(t: Pick<Test, 'teardown'>, to: number, delayMs 
   let losses = 0
   let held: (() => void)[] | undefined
   const answered: number[] = []
-  const later = (pass: () => void) => void (held ? held.push(pass) : delayMs === 0 ? pass() : setTimeout(pass, delayMs))
+  const delayed: (() => void)[] = []
+  const later = (pass: () => void) => {
+    if (held) held.push(pass)
+    else if (delayMs === 0 && delayed.length === 0) pass()
+    else {
+      delayed.push(pass)
+      setTimeout(() => delayed.shift()!(), delayMs)
+    }
+  }
   const server = createServer({ allowHalfOpen: true, noDelay: true }, near => {
     sockets.add(near)
     near.on('error', () => {})
@@ -68,6 +78,7 @@ export async function startRelay(t: Pick<Test, 'teardown'>, to: number, delayMs 
     silence,
     resume: () => (silent = false),
     loseAnswers: () => (losses += 1),
+    setDelay: ms => void (delayMs = ms),
     cut,
     answered,
     blackOut: () => {

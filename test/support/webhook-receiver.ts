@@ -17,11 +17,12 @@ export type Message = Record<'text' | 'ID' | 'Event' | 'Node', string> & Record<
 export type Reply = { status: number; body?: string; headers?: Record<string, string> }
 
 export async function startReceiver(t: Test) {
-  const state = { beats: 0, beatReply: 'OK', reply: (_body: string): Reply => ({ status: 200 }) }
+  const state = { beats: 0, paths: [] as string[], beatReply: 'OK', reply: (_body: string): Reply => ({ status: 200 }) }
   const messages: Message[] = []
   const server = createServer(async (request, response) => {
     if (request.url === '/beat') return void response.end(((state.beats += 1), state.beatReply))
     const received = await text(request)
+    state.paths.push(request.url!)
     messages.push(JSON.parse(received) as Message)
     const { status, body, headers } = state.reply(received)
     if (status !== 0) response.writeHead(status, { location: '/beat', ...headers }).end(body)

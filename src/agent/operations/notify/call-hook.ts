@@ -20,14 +20,26 @@ export interface CallFailure {
   retryAfterMs?: number
 }
 
+export interface Receiver {
+  file: string
+  /** Undefined if the file cannot be read, or has no URL. */
+  url: URL | undefined
+  /** Identifies the URL, and may be stored. */
+  fingerprint: string | undefined
+}
+
+export async function receiverIn(file: string): Promise<Receiver> {
+  const url = hookUrl(await readFile(file, 'utf8').catch(() => ''))
+  return { file, url, fingerprint: url && hash('sha256', url.href).slice(0, 8) }
+}
+
 /** Posts the message, or sends a GET without one. Returns undefined once the receiver has accepted it, if only in a shorter form. */
 export async function callHook(
-  file: string,
+  { file, url }: Receiver,
   message: Notification | undefined,
   clock: Clock,
   closed: AbortSignal,
 ): Promise<CallFailure | undefined> {
-  const url = await urlIn(file)
   if (!url) return { cause: `${file} cannot be read, or has no http or https URL` }
   let failure: CallFailure | undefined
   for (const body of message ? bodiesFor(url, message) : [undefined]) {
@@ -36,14 +48,6 @@ export async function callHook(
   }
   return failure
 }
-
-/** Returns a fingerprint of the file's URL, which may be stored. */
-export async function receiverIn(file: string): Promise<string | undefined> {
-  const url = await urlIn(file)
-  return url ? hash('sha256', url.href).slice(0, 8) : undefined
-}
-
-const urlIn = async (file: string) => hookUrl(await readFile(file, 'utf8').catch(() => ''))
 
 async function send(url: URL, body: object | undefined, clock: Clock, closed: AbortSignal): Promise<CallFailure | undefined> {
   const payload = body && Buffer.from(JSON.stringify(body))

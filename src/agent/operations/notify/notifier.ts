@@ -14,7 +14,7 @@ import { PeriodicTask } from '../../state/lib/periodic-task.ts'
 import { batches } from '../../state/store/batches.ts'
 import { parseRecord } from '../../state/store/large-records.ts'
 import type { Op, Store } from '../../state/store/store.ts'
-import { type CallFailure, callHook, receiverIn } from './call-hook.ts'
+import { type CallFailure, callHook, type Receiver, receiverIn } from './call-hook.ts'
 import { type Notification, notification, type Sender } from './message.ts'
 import { type Changes, type Pending, pollMs, type Posted, ProblemChanges } from './problem-changes.ts'
 
@@ -65,7 +65,7 @@ export class Notifier {
       throw new MeshError('bad-request', 'This agent has no webhook. Set one with "isthmus up --notify", or notify_url_file.')
     if (config.notifyUrlFile) {
       const message = notification(config, clock.nowMs())
-      if (await this.#call('notify', config.notifyUrlFile, message)) this.#unsent ??= { message }
+      if (await this.#call('notify', await receiverIn(config.notifyUrlFile), message)) this.#unsent ??= { message }
       else if (!this.#unsent?.changes) this.#unsent = undefined
       this.#retry = { atMs: 0, delayMs: pollMs }
     }
@@ -107,7 +107,7 @@ export class Notifier {
     const { config, clock } = this.#options
     const reading = await this.#restore().then(() => this.#read(this.#changes.open), unreadable)
     const receiver = await receiverIn(file)
-    const pending = this.#changes.observe(reading, receiver)
+    const pending = this.#changes.observe(reading, receiver.fingerprint)
     // A store that does not answer would delay the message about it.
     if (reading.obstacle === undefined) await this.#store(Array.from(pending, pendingOp))
     const due = this.#unsent?.changes ? undefined : this.#changes.take()
@@ -115,7 +115,7 @@ export class Notifier {
       this.#unsent = { message: notification(config, clock.nowMs(), due), changes: due }
       this.#retry = { atMs: 0, delayMs: pollMs }
     }
-    await this.#send(file, receiver)
+    await this.#send(receiver)
     return reading
   }
 
@@ -137,11 +137,11 @@ export class Notifier {
     }
   }
 
-  async #send(file: string, receiver: string | undefined): Promise<void> {
+  async #send(receiver: Receiver): Promise<void> {
     const { clock } = this.#options
     const unsent = this.#unsent
     if (!unsent || clock.monotonicMs() < this.#retry.atMs) return
-    const failure = await this.#call('notify', file, unsent.message)
+    const failure = await this.#call('notify', receiver, unsent.message)
     if (failure) {
       const delayMs = Math.min(Math.max(this.#retry.delayMs, failure.retryAfterMs ?? 0), longestRetryMs)
       this.#retry = { atMs: clock.monotonicMs() + delayMs, delayMs: 2 * delayMs }
@@ -150,7 +150,7 @@ export class Notifier {
     this.#unsent = undefined
     this.#retry = { atMs: 0, delayMs: pollMs }
     if (!unsent.changes) return
-    for (const each of unsent.changes.began) each.receiver = receiver
+    for (const each of unsent.changes.began) each.receiver = receiver.fingerprint
     await this.#store(postedOps(unsent.changes))
   }
 
@@ -167,14 +167,14 @@ export class Notifier {
   async #beat(): Promise<void> {
     const { config, clock } = this.#options
     if (!config.heartbeatUrlFile) return
-    const failure = await this.#call('heartbeat', config.heartbeatUrlFile)
+    const failure = await this.#call('heartbeat', await receiverIn(config.heartbeatUrlFile))
     this.#heartbeatAtMs = clock.monotonicMs() + (failure ? heartbeatMs / 4 : heartbeatMs)
   }
 
-  async #call(hook: Hook, file: string, message?: Notification): Promise<CallFailure | undefined> {
+  async #call(hook: Hook, receiver: Receiver, message?: Notification): Promise<CallFailure | undefined> {
     const { clock, logger } = this.#options
     const { signal } = this.#closed
-    const failure = signal.aborted ? { cause: 'the agent stops' } : await callHook(file, message, clock, signal)
+    const failure = signal.aborted ? { cause: 'the agent stops' } : await callHook(receiver, message, clock, signal)
     if (!failure) this.#failures.delete(hook)
     else if (!signal.aborted && failure.cause !== this.#failures.get(hook)) {
       logger.warn({ hook, error: failure.cause }, 'a webhook fails; retrying')

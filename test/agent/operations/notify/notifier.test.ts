@@ -22,12 +22,15 @@ const counts = (messages: Message[]) => messages.map(each => `${each.Began.lengt
 
 async function scene(t: Test) {
   const { state: receiver, messages, server, files } = await startReceiver(t)
-  const state = { problems: [] as Found[], hidden: [] as Found[], isResponsible: true, isUnreadable: false, isFull: false }
+  const state = { problems: [] as Found[], hidden: [] as Found[], isResponsible: true, isUnreadable: false, isFull: false, onWrite() {} }
   const config = { datacenter: 'vendor', nodeName: 'vendor', ...files }
   const catalog = await catalogScene()
   const store: NotifierOptions['store'] = {
     list: prefix => catalog.store.list(prefix),
-    txn: txn => (state.isFull ? Promise.reject(new Error('no space')) : catalog.store.txn(txn)),
+    txn: txn => {
+      state.onWrite()
+      return state.isFull ? Promise.reject(new Error('no space')) : catalog.store.txn(txn)
+    },
   }
   const clock = new PollClock()
   const evidence = { hasSuccess: () => false, isGone: () => false, isUnreported: () => false }
@@ -135,6 +138,15 @@ t.test('a new receiver is told of the problems that last, once', async t => {
   receiver.reply = reply
   changeUrl()
   t.strictSame(counts(await pass(120)), ['1 began, 1 ended'], 'a message that only the corrected URL has accepted is not repeated')
+})
+
+t.test('a URL that changes during a poll gets the problem once', async t => {
+  const { state, receiver, config, pass } = await scene(t)
+  await pass(30, [away('acme')])
+  const changed = `${readFileSync(config.notifyUrlFile, 'utf8').trim()}-new`
+  state.onWrite = () => writeFileSync(config.notifyUrlFile, changed)
+  await pass(120)
+  t.strictSame(receiver.paths, ['/s3cret', '/s3cret-new'])
 })
 
 t.test('failures name their cause, and no part of the URL', async t => {

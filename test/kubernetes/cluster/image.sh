@@ -7,11 +7,8 @@ mkdir -p "$R"/{bin,dev,etc,proc,source/dist,usr/bin,usr/lib,usr/local/bin}; mkdi
 cp "$(command -v busybox)" "$R/bin/"
 for applet in $(busybox --list | grep -vx 'busybox\|ip'); do ln -s busybox "$R/bin/$applet"; done
 ln -s /bin/busybox "$R/usr/bin/env"
-for program in "${IMAGE_NODE:-node}" nft; do
-  program=$(command -v "$program"); cp "$program" "$R/usr/bin/"
-  ldd "$program" | grep -oP '=> \K/\S+' | xargs cp -L -t "$R/usr/lib"
-  ldd "$program" | grep -oP '^\s+\K/\S+' | xargs cp -L --parents -t "$R"
-done
+for program in "${IMAGE_NODE:-node}" nft; do cp "$(command -v "$program")" "$R/usr/bin/"; done
+"$(dirname "$0")/copy-libraries.sh" "$R" nft "${IMAGE_NODE:-node}"
 cp -L --parents -t "$R" /lib/*-linux-gnu/librt.so.1
 cp -R --parents -t "$R/source" package.json LICENSE dist/bin dist/envoy deploy/install.sh
 jq -r '.packages | to_entries[] | select(.key != "" and (.value.dev | not)) | .key' package-lock.json |

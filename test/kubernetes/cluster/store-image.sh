@@ -9,12 +9,8 @@ echo 'nobody:x:65534:65534::/tmp:/bin/sh' >"$R/etc/passwd"
 cp -RL --parents -t "$R" "$PG"/bin/{initdb,postgres,psql,pg_isready} "$PG"/lib/{plpgsql,dict_snowball}.so "/usr/share/postgresql/${PG##*/}" /usr/share/zoneinfo/UTC
 for program in "$R$PG"/bin/*; do ln -s "${program#"$R"}" "$R/usr/bin/"; done
 for program in node nginx redis-server redis-cli; do cp -L "$(command -v $program)" "$R/usr/bin/"; done
-# ldd reads the originals, because a Node may find its libraries beside itself. Node comes last, so that its newer libraries replace the system's.
-for program in "$PG"/bin/{initdb,postgres,psql,pg_isready} nginx redis-server redis-cli node; do
-  libraries=$(ldd "$(command -v "$program")")
-  grep -oP '=> \K/\S+' <<<"$libraries" | xargs cp -L -t "$R/usr/lib"
-  grep -oP '^\s+\K/\S+' <<<"$libraries" | xargs cp -L --parents -t "$R"
-done
+# Node comes last, so that its newer libraries replace the system's.
+"$HERE/copy-libraries.sh" "$R" "$PG"/bin/{initdb,postgres,psql,pg_isready} nginx redis-server redis-cli node
 cp "$HERE/../../../dist/test/kubernetes/cluster/store-api.js" "$R/api.mjs"
 "$HERE/kube.sh" image store "$R"
 rm -r "$R"

@@ -158,7 +158,7 @@ t.test('an API gateway answers as ours does', { skip }, async t => {
     ['a.example.com', '/admin', { authorization: key.bearer({ role: 'admin' }) }],
   ]
   for (const each of cases) t.same(await outcome('127.0.0.1', ...each), await outcome('127.0.0.2', ...each), `${each[0]} ${each[1]}`)
-  for (const path of ['//admin', '/%61dmin', '/;/admin', '/%2fadmin', '/\\admin', '/a/..;/admin'])
+  for (const path of ['//admin', '/ADMIN', '/%61dmin', '/;/admin', '/%2fadmin', '/\\admin', '/a/..;/admin'])
     t.ok([400, 401].includes((await outcome('127.0.0.1', 'a.example.com', path)).status), path)
   let blog = 0
   for (let i = 0; i < 200; i++) blog += Number((await outcome('127.0.0.1', 'shop.example.com', '/half')).app === 'blog')

@@ -41,7 +41,12 @@ const special: [Sources: object[], targets: string[]][] = [
   [butNot({ PathPrefix: '/admin/' }), ['/;/admin/x', '/admin;a/x', '/x/;/../admin/', '/x;/admin/', '/%3b/admin/', '/a/..;/../admin/']],
   [butNot({ PathExact: '/a;b' }), ['/a;b', '/a;c', '/a', '/;/a']],
   [butNot({ PathPrefix: '/caf\u00e9' }), ['/caf%C3%A9', '/caf%c3%a9/x', '/caf%E9', '/caf\u00e9', '/caf\u00c3\u00a9', '/cafe', '/caf%C3']],
-  [butNot({ PathPrefix: '/admin' }), ['/ADMIN', '/%41dmin', '//Admin/x']],
+  [butNot({ PathPrefix: '/admin' }), ['/ADMIN', '/%41dmin', '//Admin/x', '//x/admin', '/%61dmin/../x', '/;a%2Fadmin', '/x%5C..']],
+  [butNot({ PathRegex: '.*\\.key$' }), ['/a.key/', '/a.key/.', '/a.key%2F', '/a.key/x']],
+  [
+    [{ Name: 'web', Permissions: [{ Action: 'allow', HTTP: { PathRegex: '/inbox/[^/]+|/in/.*' } }] }],
+    ['/inbox/a%20b', '/inbox/a%2Fb', '/in/..%2Fprivate%2Fx/../b', '/in/a//../b', '/in/a//b', '/in/%252e%252e/b', '/in/..\u00a0'],
+  ],
   [butNot({ PathExact: '/allUsers' }), ['/allusers', '/allUsers/', '/ALLUSERS;x/', '/allUsers/1']],
   [butNot({ PathRegex: '/admin.*' }), ['/admin%ff', '/admin\u00ff', '/admin%F0%9F%98%80', '/%ED%A0%80', '/x%ff']],
   [butNot({ PathExact: '/a b@c' }), ['/a%20b@c', '/a%20b%40c', '/a%2520b@c', '/a+b@c']],

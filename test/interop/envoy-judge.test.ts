@@ -5,8 +5,7 @@
 import t from 'tap'
 import { findEnvoy } from '../../bench/machine/programs.ts'
 import type { ServiceIntentions } from '../../src/mesh/config/intention-entry.ts'
-import { judgePath } from '../../src/mesh/match/path.ts'
-import { withAndWithoutSlash } from '../../src/mesh/authorization/permission.ts'
+import { judgePath, withAndWithoutSlash } from '../../src/mesh/match/path.ts'
 import { Maker, peers, tlsPeers, xfccNaming, written, type Question } from './judge-cases.ts'
 import { EnvoyJudge, filtersOfConsul, Identities, OwnJudge, type Judged } from './judges.ts'
 
@@ -41,7 +40,7 @@ const differences: Difference[] = [
   },
   {
     name: 'malformed escapes, %00 and hidden dot segments are 400',
-    ask: ({ target }) => (/%(?![0-9a-f]{2})|%00|%(?:2f|5c)\.\.|\.\.;|\/\.\.%/i.test(target) ? Promise.resolve(400) : undefined),
+    ask: ({ target }) => (/%(?![0-9a-f]{2})|%00|%(?:2f|5c)\.\.|\.\.;|\/\.\.%|\.\.\/\//i.test(target) ? Promise.resolve(400) : undefined),
   },
   {
     name: 'a gateway has no rights of its own',

@@ -8,13 +8,22 @@
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import { compileHeader, compileRegex, matchesPath, never, type HeadersMatch } from '../match/header-match.ts'
 import { requirementHolds, unmetRequirement, type TokenExplainer, type TokenReader } from './jwt.ts'
-import { byteString, decodeEscapes, decodeUnreserved, withoutParameters, type JudgedPath } from '../match/path.ts'
+import {
+  derivedForms,
+  differsDecoded,
+  formsOf,
+  precedingForms,
+  withAndWithoutSlash,
+  withFinalSlash,
+  type JudgedPath,
+  type PathForm,
+} from '../match/path.ts'
 import { isPlainPath, lowerAscii, pathText } from '../match/text.ts'
 import type { HttpFacts } from '../match/http-facts.ts'
 import type { Limited } from '../match/overrides.ts'
 
 /** Matches one form of a request's path, such as the raw or the decoded one. `text` is that form as text, and `sent` is the same as bytes. */
-type PathMatch = (text: string, form: keyof JudgedPath, sent: string) => boolean
+type PathMatch = (text: string, form: PathForm, sent: string) => boolean
 
 interface CompiledPermission {
   allow: boolean
@@ -50,7 +59,8 @@ export class Permissions {
   readonly allows: readonly boolean[]
   readonly #list: readonly CompiledPermission[]
   readonly #defaultAllow: boolean
-  readonly #restricts: boolean
+  /** True if a path pattern has escapes, so that even a plain path must be compared with its decoded form. */
+  readonly #alwaysDecodes: boolean
   /** True if a path pattern is a regex or not plain ASCII, so that paths must be converted to text before matching. */
   readonly #readsText: boolean
 
@@ -59,7 +69,7 @@ export class Permissions {
     this.allows = this.#list.map(permission => permission.allow)
     this.#defaultAllow = defaultAllow
     this.#readsText = permissions.some(({ http }) => http?.pathRegex || !isPlainPath(http?.pathExact || http?.pathPrefix || ''))
-    this.#restricts = this.#list.some(({ allow, jwt }) => !allow || jwt !== undefined)
+    this.#alwaysDecodes = permissions.some(({ http }) => differsDecoded(http))
   }
 
   /**
@@ -68,30 +78,31 @@ export class Permissions {
    */
   judge(facts: HttpFacts, path: JudgedPath, tokens?: TokenReader): number {
     const raw = this.#first(facts, path, 'raw', tokens)
-    if ((path.raw === path.decoded && path.raw === path.bare) || !this.#allowed(raw)) return raw
-    if (path.raw !== path.normalised) {
-      const normalised = this.#first(facts, path, 'normalised', tokens)
-      if (!this.#allowed(normalised)) return normalised
-    }
-    // The fully decoded path can only deny a request, never allow it. For allowing, `a%2Fb` stays one segment.
-    if (this.#restricts && path.decoded !== path.normalised) {
-      const decoded = this.#first(facts, path, 'decoded', tokens)
-      if (decoded !== unmatched && !this.#allowed(decoded)) return decoded
-    }
-    if (this.#restricts && path.bare !== path.decoded) {
-      const bare = this.#first(facts, path, 'bare', tokens)
-      if (bare !== unmatched && !this.#allowed(bare)) return bare
+    if (!this.#allowed(raw)) return raw
+    for (const form of this.#formsToCheck(path)) {
+      const index = form === 'raw' ? raw : this.#first(facts, path, form, tokens)
+      if (!this.#allowed(index)) return index
     }
     return raw
   }
 
+  /** Returns the index of the first matching permission, or `unmatched`, for each form of the path. */
+  matchesByForm(facts: HttpFacts, path: JudgedPath): number[] {
+    return this.#formsToCheck(path).map(form => this.#first(facts, path, form, undefined))
+  }
+
   /** For diagnostics: whether each permission matches, in which form of the path, and if not, which part fails. */
   explain(facts: HttpFacts, path: JudgedPath, tokens?: TokenExplainer): PermissionMatch[] {
+    const forms = this.#formsToCheck(path)
+    const isRefused = !this.#allowed(this.judge(facts, path, tokens))
     return this.#list.map((each, permission) => {
       const { allow, jwt } = each
-      const form = formNames.find(name => mismatch(each, facts, pathText(path[name]), name, path[name]) === 0)
+      const matchesAs = (form: PathForm) => mismatch(each, facts, pathText(path[form]), form, path[form]) === 0
+      const form = forms.find(matchesAs)
+      const outside = allow && isRefused && form === 'raw' && forms.find(name => !matchesAs(name))
+      if (outside) return { permission, allow, matches: false, why: `path, which apps may read as ${path[outside]}` }
       if (form === undefined) {
-        const lenient = formNames.some(name => refusesLeniently(each, facts, pathText(path[name]), name, path[name], tokens))
+        const lenient = forms.some(name => refusesLeniently(each, facts, pathText(path[name]), name, path[name], tokens))
         const lacking = lenient && allow && unmetRequirement(jwt!, tokens)
         if (lenient) return { permission, allow, matches: !allow, why: lacking || lenientReading, ...(lacking && { isOfToken: true }) }
         const part = mismatch(each, facts, pathText(path.raw), 'raw', path.raw)
@@ -109,11 +120,17 @@ export class Permissions {
     })
   }
 
+  #formsToCheck(path: JudgedPath): readonly PathForm[] {
+    if (path.raw === path.decoded && path.raw === path.loose && !this.#alwaysDecodes) return onlyRaw
+    const differs = (form: keyof typeof precedingForms) => path[form] !== path[precedingForms[form]]
+    return ['raw', ...derivedForms.filter(form => differs(form) || (form === 'decoded' && this.#alwaysDecodes))]
+  }
+
   #allowed(index: number): boolean {
     return index >= 0 ? this.allows[index]! : index === unmatched && this.#defaultAllow
   }
 
-  #first(facts: HttpFacts, path: JudgedPath, form: keyof JudgedPath, tokens: TokenReader | undefined): number {
+  #first(facts: HttpFacts, path: JudgedPath, form: PathForm, tokens: TokenReader | undefined): number {
     const text = this.#readsText ? pathText(path[form]) : path[form]
     for (let i = 0; i < this.#list.length; i++) {
       const permission = this.#list[i]!
@@ -132,7 +149,7 @@ export class Permissions {
 /** Names of the results of `mismatch`; headers follow. */
 const partNames = ['', 'method', 'path'] as const
 const firstHeader = partNames.length
-const formNames = ['raw', 'normalised', 'decoded', 'bare'] as const
+const onlyRaw = ['raw'] as const
 const lenientReading = 'the path differs only in case or by a slash at its end, which apps may ignore'
 
 /**
@@ -143,7 +160,7 @@ function refusesLeniently(
   permission: CompiledPermission,
   facts: HttpFacts,
   text: string,
-  form: keyof JudgedPath,
+  form: PathForm,
   sent: string,
   tokens: TokenReader | undefined,
 ): boolean {
@@ -164,7 +181,7 @@ function mismatch(
   permission: CompiledPermission,
   facts: HttpFacts,
   text: string,
-  form: keyof JudgedPath,
+  form: PathForm,
   sent: string,
   path = permission.path,
 ): number {
@@ -210,26 +227,17 @@ function compilePath(http: Permission['http']): PathMatch | undefined | typeof n
 }
 
 /**
- * Compiles a path match that ignores case and, for an exact path, a trailing slash. A regex gets none, because it specifies case
- * sensitivity itself.
+ * Compiles a path match that ignores case and, except for a prefix, a trailing slash. A regex specifies case sensitivity itself.
  */
 function compileLenientPath(http: Permission['http']): PathMatch | undefined {
   const pattern = http?.pathExact || http?.pathPrefix
-  if (!pattern) return undefined
-  const forms = formsOf(pattern)
-  const wanted = new Map(formNames.map(form => [form, lowerAscii(forms[form])]))
+  if (!pattern) {
+    const withSlash = compilePath(http?.pathRegex ? { pathRegex: withFinalSlash(http.pathRegex) } : undefined)
+    if (withSlash === undefined || withSlash === never) return undefined
+    return (text, form, sent) => text.endsWith('/') && withSlash(text, form, sent)
+  }
+  const wanted = new Map(Object.entries(formsOf(pattern)).map(([form, path]) => [form, lowerAscii(path)]))
   if (!http.pathExact) return (text, form) => lowerAscii(text).startsWith(wanted.get(form)!)
   const spellings = new Map([...wanted].map(([form, path]) => [form, withAndWithoutSlash(path)]))
   return (text, form) => spellings.get(form)!.includes(lowerAscii(text))
-}
-
-export function withAndWithoutSlash(path: string): string[] {
-  return [path, path.endsWith('/') ? path.slice(0, -1) : `${path}/`]
-}
-
-/** Converts a pattern to each form of a path, so that escapes in it match. */
-export function formsOf(pattern: string): JudgedPath {
-  const raw = byteString(pattern)
-  const [decoded, bare] = [raw, withoutParameters(raw)].map(each => pathText(decodeEscapes(each))) as [string, string]
-  return { raw: pathText(raw), normalised: pathText(decodeUnreserved(raw)), decoded, bare }
 }

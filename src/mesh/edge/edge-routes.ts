@@ -1,6 +1,6 @@
 /** Finds the rule and the target of a request at a listener of an edge gateway: first the host, then the first rule of that host that matches. */
 import { compileHeaderEdit, compileRequestEdit, type HeaderEdit } from '../match/header-edit.ts'
-import { byteString, judgePath } from '../match/path.ts'
+import { byteString, formsOf, judgePath, withAndWithoutSlash, withFinalSlash } from '../match/path.ts'
 import { pathText } from '../match/text.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
@@ -24,14 +24,14 @@ export interface RulePlan {
   targets: readonly TargetPlan[]
   weight: number
   jwt: readonly JwtRequirement[]
-  /** True if this rule, or another rule of its host, requires a JWT. */
-  isGuarded: boolean
 }
 
 interface HostPlan {
   source: EdgeHost
   table: RouteTable
   rules: readonly RulePlan[]
+  /** Finds the first rule with a JWT that a lenient app would apply to a path. Undefined if no rule requires a JWT. */
+  guarded: { table: RouteTable; ruleIndexes: readonly number[] } | undefined
 }
 
 export class EdgeRoutes {
@@ -61,24 +61,35 @@ export class EdgeRoutes {
   }
 
   rule(authority: string, facts: RouteFacts): RulePlan | undefined {
-    if (authority !== this.#last.authority) this.#last = { authority, host: this.#host(authority.toLowerCase()) }
-    const { host } = this.#last
+    const host = this.#cachedHost(authority)
     const at = host ? host.table.match(facts) : noRoute
     return at === noRoute ? undefined : host!.rules[at]
   }
 
   /**
    * Returns the JWTs that a request needs, or undefined if its path is malformed. The result includes the requirements of rules that match
-   * another interpretation of the path, because an app may read `//admin` or `/%61dmin` as `/admin`.
+   * another interpretation of the path, because an app may read `//admin`, `/%61dmin` or `/ADMIN` as `/admin`.
    */
   requirements(rule: RulePlan, authority: string, facts: RouteFacts): readonly JwtRequirement[] | undefined {
-    if (!rule.isGuarded) return rule.jwt
+    const { table, rules, guarded } = this.#cachedHost(authority)!
+    if (guarded === undefined) return rule.jwt
     const judged = judgePath(facts.path)
     if (judged === undefined) return undefined
     const { method, headers, target } = facts
-    const others = [...new Set([judged.normalised, judged.decoded, judged.bare])].filter(path => path !== facts.path)
-    if (others.length === 0) return rule.jwt
-    return [...rule.jwt, ...others.flatMap(path => this.rule(authority, { method, headers, target, path, authority })?.jwt ?? [])]
+    const applied = new Set([rule])
+    for (const path of new Set<string>(Object.values(judged))) {
+      const reading = { method, headers, target, path, authority }
+      const exact = table.match(reading)
+      const lenient = guarded.ruleIndexes[guarded.table.match(reading)]
+      if (exact !== noRoute) applied.add(rules[exact]!)
+      if (lenient !== undefined && (exact === noRoute || lenient < exact)) applied.add(rules[lenient]!)
+    }
+    return applied.size === 1 ? rule.jwt : [...applied].flatMap(each => each.jwt)
+  }
+
+  #cachedHost(authority: string): HostPlan | undefined {
+    if (authority !== this.#last.authority) this.#last = { authority, host: this.#host(authority.toLowerCase()) }
+    return this.#last.host
   }
 
   #host(authority: string): HostPlan | undefined {
@@ -121,8 +132,11 @@ function compileHost(source: EdgeHost, problems: string[]): HostPlan {
   const { name, rules } = source
   const found: string[] = []
   const matches = rules.map(({ match }) => routeMatchOf(match))
-  const isGuarded = rules.some(({ jwt }) => jwt !== undefined)
-  const host = { source, table: new RouteTable(matches, found), rules: rules.map(rule => compileRule(rule, isGuarded, found)) }
+  const lenient = rules.flatMap(({ match, jwt }, index) => (jwt ? lenientMatchesOf(match).map(each => ({ match: each, index })) : []))
+  const lenientMatches = lenient.map(each => each.match)
+  const guarded =
+    lenient.length > 0 ? { table: new RouteTable(lenientMatches, []), ruleIndexes: lenient.map(each => each.index) } : undefined
+  const host = { source, table: new RouteTable(matches, found), rules: rules.map(rule => compileRule(rule, found)), guarded }
   for (const problem of found) problems.push(`host ${name}: ${problem}`)
   return host
 }
@@ -133,14 +147,25 @@ export function routeMatchOf({ path, method, headers, query }: EdgeMatch): Route
   return { [key]: path.value, methods: method === '' ? [] : [method], header: headers.map(condition), queryParam: query.map(condition) }
 }
 
-function compileRule(source: EdgeRule, isGuarded: boolean, problems: string[]): RulePlan {
+/** Returns matches for the paths that an app may serve like those of a rule: decoded, in another case, or with a slash more or less. */
+export function lenientMatchesOf(match: EdgeMatch): RouteMatch[] {
+  const { pathExact, pathPrefix: _, pathRegex, ...rest } = routeMatchOf(match)
+  if (pathRegex) return [{ ...rest, pathRegex: withFinalSlash(pathRegex) }]
+  const { raw, decoded } = formsOf(match.path.value)
+  const paths = [...new Set([raw, decoded])]
+  const matches = pathExact
+    ? paths.flatMap(withAndWithoutSlash).flatMap(path => (path ? { pathExact: path } : []))
+    : paths.map(path => ({ pathPrefix: path }))
+  return matches.map(each => ({ ...rest, ...each, caseInsensitive: true }))
+}
+
+function compileRule(source: EdgeRule, problems: string[]): RulePlan {
   const { entry, match, targets, jwt = [] } = source
   const { path } = match
   const length = path.match === 'prefix' ? pathText(byteString(path.value)).length : Infinity
   return {
     source,
     jwt,
-    isGuarded,
     weight: targets.reduce((sum, { weight }) => sum + weight, 0),
     targets: targets.map(({ service, weight, requestHeaders, responseHeaders, rewrite, limits }) => ({
       entry,

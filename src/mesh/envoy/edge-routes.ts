@@ -2,9 +2,10 @@
  * Builds the route table for one listener of an Envoy that is an ingress or API gateway. Envoy routes a request only once, so each rule of
  * the gateway is combined with each route of its services. The services' routers therefore see a request as its client sent it.
  */
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { JwtRequirement } from '../config/intention-entry.ts'
 import type { RouteDestination, RouteMatch } from '../config/routing-entry.ts'
-import { escapedRewrite, routeMatchOf } from '../edge/edge-routes.ts'
+import { escapedRewrite, lenientMatchesOf, routeMatchOf } from '../edge/edge-routes.ts'
 import type { EdgeHost, EdgeListener, EdgeMatch, EdgeRule, EdgeTarget } from '../snapshot/edge-listener.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import { isHttpLike } from '../config/protocol.ts'
@@ -31,7 +32,8 @@ const misleading = {
 } as const
 
 const refusal = (match: Json, status: number, text: string): Json => ({ match, direct_response: { status, body: { inline_string: text } } })
-const badPath = (pattern: string) => refusal(regex(pattern), 400, 'apps read this path in different ways')
+const ambiguous = (match: Json) => refusal(match, 400, 'apps read this path in different ways')
+const badPath = (pattern: string) => ambiguous(regex(pattern))
 
 export class EdgeTable {
   readonly json: Json
@@ -70,7 +72,7 @@ export class EdgeTable {
     return [
       badPath(hasDotSegment),
       ...(guarded.length > 0 ? [badPath(isPlain ? misleading.some : misleading.all)] : []),
-      ...rules.flatMap(rule => this.#routesOfRule(rule)),
+      ...rules.flatMap((rule, i) => [...lenientRefusalsBefore(rules, i), ...this.#routesOfRule(rule)]),
     ]
   }
 
@@ -139,6 +141,17 @@ export class EdgeTable {
     const claims = typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: { action: 'ALLOW', policies } } })
     return { request_headers_to_remove, typed_per_filter_config: { ...tokenDemand(groups), [rbacFilter]: claims } }
   }
+}
+
+/**
+ * Refuses spellings such as `/ADMIN` for the rules that directly precede `rules[index]`, if they require a JWT that it does not. A refusal
+ * comes as late as possible, so that rules with the same JWT still serve those spellings.
+ */
+function lenientRefusalsBefore(rules: readonly EdgeRule[], index: number): Json[] {
+  const jwt = rules[index - 1]?.jwt
+  if (jwt === undefined || isSameJson(jwt, rules[index]!.jwt)) return []
+  const first = rules.slice(0, index).findLastIndex(each => !isSameJson(each.jwt, jwt)) + 1
+  return rules.slice(first, index).flatMap(({ match }) => lenientMatchesOf(match).map(each => ambiguous(matchOf(each))))
 }
 
 /** Returns the `domains` of a virtual host. Pass `port` if Envoy compares the port in the Host header, too. */

@@ -9,7 +9,7 @@ import type { Self } from '../snapshot/snapshot.ts'
 import { rbacFilter } from './filters.ts'
 import { extension, seconds, typed, type Json } from './forms.ts'
 import { callerGroups, type Judged } from './rbac.ts'
-import { not, requestRule } from './request-rules.ts'
+import { matchesFirst } from './request-rules.ts'
 
 const limitType = 'filters.http.local_ratelimit.v3.LocalRateLimit'
 /** Envoy's shortest fill interval. A descriptor's interval must be a multiple of the default bucket's. */
@@ -87,19 +87,20 @@ const nameOf = (index: number) => String(index).padStart(6, '0')
 
 /**
  * Returns the buckets for the routes of `RateLimits`. As in plan/call-limits.ts, a route's path is matched like that of a deny permission.
- * The instance's limit applies to all other paths.
+ * The instance's limit applies to all other paths. The lowest limit comes first, because the forms of one path may lead to several.
  */
 function routeBuckets({ rateLimits }: Self): Bucket[] {
   const { routes = [], ...instance } = rateLimits?.instanceLevel ?? {}
-  const buckets = routes.map((route): Bucket => {
+  if (routes.length === 0) return []
+  const denials = routes.map(http => ({ action: 'deny', http }) as const)
+  const buckets = [...routes, ...(instance.requestsPerSecond ? [instance] : [])].map((quota, index): Bucket => {
     const policy = (judged: Judged) => {
-      const matches = not(requestRule({ permissions: [{ action: 'deny', http: route }] }, true, judged === 'plain'))
+      const matches = matchesFirst(denials, index, judged === 'plain')
       return { principals: any, permissions: typeof matches === 'object' ? [matches] : matches ? any : [{ not_rule: any[0] }] }
     }
-    return { quota: route, policy }
+    return { quota, policy }
   })
-  const others = { quota: instance, policy: () => ({ principals: any, permissions: any }) }
-  return buckets.length > 0 && instance.requestsPerSecond ? [...buckets, others] : buckets
+  return buckets.sort((a, b) => a.quota.requestsPerSecond! - b.quota.requestsPerSecond!)
 }
 
 /** The limit for all requests together. It needs no routes, so it also serves a custom listener. */

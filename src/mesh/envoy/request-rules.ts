@@ -1,8 +1,7 @@
 /** Translates an intention source's conditions on a request into one Envoy RBAC permission. It must decide like permission.ts. */
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import { compileHeader, compileRegex, never } from '../match/header-match.ts'
-import type { JudgedPath } from '../match/path.ts'
-import { formsOf, withAndWithoutSlash } from '../authorization/permission.ts'
+import { derivedForms, differsDecoded, formsOf, withAndWithoutSlash, withFinalSlash, type PathForm } from '../match/path.ts'
 import type { Intentions } from '../snapshot/snapshot.ts'
 import { regex, type Json } from './forms.ts'
 import { headerMatcher, methodMatcher, valuePattern } from './matchers.ts'
@@ -12,8 +11,15 @@ import { tokenMetadata } from './tokens.ts'
 /** An Envoy `Permission`, or a boolean if the result is the same for every request. */
 export type Condition = Json | boolean
 type Source = Intentions['sources'][number]
-/** `plain`: all forms of the path are the same. */
-type Form = keyof JudgedPath | 'plain'
+
+/** One form of the request's path to check. */
+interface Form {
+  name: PathForm
+  /** True if the path matches `plainPath`, so that it is read from the request instead of the script's metadata. */
+  isPlain: boolean
+  /** Holds if the form need not be checked. */
+  isSkipped: Condition
+}
 
 function joined(conditions: readonly Condition[], neutral: boolean): Condition {
   if (conditions.includes(!neutral)) return !neutral
@@ -22,7 +28,7 @@ function joined(conditions: readonly Condition[], neutral: boolean): Condition {
 }
 const all = (...conditions: Condition[]) => joined(conditions, true)
 const any = (...conditions: Condition[]) => joined(conditions, false)
-export const not = (condition: Condition): Condition => (typeof condition === 'boolean' ? !condition : { not_rule: condition })
+const not = (condition: Condition): Condition => (typeof condition === 'boolean' ? !condition : { not_rule: condition })
 
 const metadata = (filter: string, keys: readonly string[], value: Json): Json => ({
   metadata: { filter, path: keys.map(key => ({ key })), value },
@@ -45,19 +51,27 @@ export function requestRule(
   const proven = jwt === undefined || hasToken(jwt)
   if (permissions.length === 0) return all(proven, action === 'allow')
   const common = all(proven, ...readableHeaders(permissions), ...(joinsHeaders ? noHiddenValues(permissions) : []))
-  if (isPlain) return all(common, allowedIn('plain', permissions, defaultAllow))
-  const unless = (form: keyof JudgedPath, otherwise: boolean) =>
-    any(metadata(pathMetadata, [`skip_${form}`], { bool_match: true }), allowedIn(form, permissions, otherwise))
   // Require the script's metadata. Without it, a deny rule would match no path.
-  const wasRead = metadata(pathMetadata, ['skip_decoded'], { present_match: true })
-  return all(
-    common,
-    wasRead,
-    allowedIn('raw', permissions, defaultAllow),
-    unless('normalised', defaultAllow),
-    unless('decoded', true),
-    unless('bare', true),
-  )
+  const wasRead = isPlain || metadata(pathMetadata, ['skip_decoded'], { present_match: true })
+  const forms = formsToCheck(permissions, isPlain)
+  return all(common, wasRead, ...forms.map(form => any(form.isSkipped, allowedIn(form, permissions, defaultAllow))))
+}
+
+/** Holds if the denial at `index` is the first that matches some form of the path. An index beyond the list stands for no match. */
+export function matchesFirst(denials: readonly Permission[], index: number, isPlain: boolean): Condition {
+  const isFirstIn = (form: Form) => {
+    const matches = denials.map(each => matchOf(each, form)).map(each => any(each.matches, each.matchesLeniently))
+    return all(not(form.isSkipped), matches[index] ?? true, not(any(...matches.slice(0, index))))
+  }
+  return any(...formsToCheck(denials, isPlain).map(isFirstIn))
+}
+
+function formsToCheck(permissions: readonly Permission[], isPlain: boolean): Form[] {
+  const alwaysDecodes = permissions.some(({ http }) => differsDecoded(http))
+  return (['raw', ...derivedForms] as const).flatMap((name): Form | [] => {
+    if (name === 'raw' || (name === 'decoded' && alwaysDecodes)) return { name, isPlain, isSkipped: false }
+    return isPlain ? [] : { name, isPlain, isSkipped: metadata(pathMetadata, [`skip_${name}`], { bool_match: true }) }
+  })
 }
 
 /** The first permission that matches decides; `otherwise` if none does. */
@@ -83,22 +97,23 @@ function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; m
   const headers = header.filter(each => compileHeader(each) !== never)
   const hasRegex = !pathExact && !pathPrefix && Boolean(pathRegex)
   const isBadRegex = hasRegex && compileRegex(pathRegex!) === undefined
-  const at = (key: string, path: Json) =>
-    form === 'plain' ? { url_path: { path } } : metadata(pathMetadata, [key], { string_match: path })
-  const wanted = formsOf(pathExact || pathPrefix || '')[form === 'plain' ? 'raw' : form]
-  const path = hasRegex
-    ? isBadRegex || any(at(form, regex(pathRegex!)), form !== 'plain' && at(`${form}_sent`, regex(pathRegex!)))
-    : wanted === '' || at(form, pathExact ? { exact: wanted } : { prefix: wanted })
+  const at = (path: Json, key: string = form.name) =>
+    form.isPlain ? { url_path: { path } } : metadata(pathMetadata, [key], { string_match: path })
+  const matchesRegex = (pattern: string) => any(at(regex(pattern)), !form.isPlain && at(regex(pattern), `${form.name}_sent`))
+  const wanted = formsOf(pathExact || pathPrefix || '')[form.name]
+  const path = hasRegex ? isBadRegex || matchesRegex(pathRegex!) : wanted === '' || at(pathExact ? { exact: wanted } : { prefix: wanted })
   const fields = headers.map(({ invert, ...match }) => {
     const holds = { header: headerMatcher(match) }
     if (!invert) return holds
     return all(match.present === true || { header: headerMatcher({ name: match.name, present: true }) }, not(holds))
   })
   const spellings = pathExact ? withAndWithoutSlash(wanted).map(exact => ({ exact })) : wanted === '' ? [] : [{ prefix: wanted }]
+  const withSlash =
+    hasRegex && !isBadRegex && compileRegex(withFinalSlash(pathRegex!)) !== undefined && matchesRegex(withFinalSlash(pathRegex!))
   const matching = (condition: Condition) => all(methods.length === 0 || { header: methodMatcher(methods) }, condition, ...fields)
   return {
     matches: matching(path),
-    matchesLeniently: matching(any(...spellings.map(each => at(form, { ...each, ignore_case: true })))),
+    matchesLeniently: matching(any(withSlash, ...spellings.map(each => at({ ...each, ignore_case: true })))),
     isBroken: isBadRegex || headers.length < header.length,
   }
 }

@@ -1,6 +1,7 @@
 /** `RequestNormalization` of the mesh entry: how a sidecar changes or rejects a request before it applies the intentions. The steps are Envoy's, in its order. */
 import type { RequestNormalization } from '../config/entry-members.ts'
 import type { EditableRequest } from './header-edit.ts'
+import { removeDotSegments } from './path.ts'
 
 const slashActions = [
   'IMPLEMENTATION_SPECIFIC_DEFAULT',
@@ -83,12 +84,5 @@ function applyNormalization(settings: RequestNormalization, head: EditableReques
 function canonical(path: string): string {
   if (!/[%\\]|\/\./.test(path) || /%(?![0-9a-f]{2})/i.test(path)) return path
   const decoded = path.replace(/%(?:2[de]|3\d|[46][1-9a-f]|[57][0-9a]|5f|7e)/gi, decodeURIComponent)
-  const segments = decoded.split(/[/\\]/).slice(1)
-  const kept: string[] = []
-  for (const [i, segment] of segments.entries()) {
-    if (segment === '..') kept.pop()
-    if (segment !== '.' && segment !== '..') kept.push(segment)
-    else if (i === segments.length - 1) kept.push('')
-  }
-  return `/${kept.join('/')}`
+  return removeDotSegments(decoded.replaceAll('\\', '/'))
 }

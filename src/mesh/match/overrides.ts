@@ -3,7 +3,7 @@
  * WebDAV and S3 name a second resource in one. docs/intentions.md lists who reads each header.
  */
 import type { HttpFacts } from './http-facts.ts'
-import { decodeEscapes } from './path.ts'
+import { decodeEscapes, judgePath } from './path.ts'
 
 /** The parts of a request that a caller's permissions limit. */
 export interface Limited {
@@ -110,12 +110,12 @@ function pathsOf(url: string): string[] {
   return [...new Set([path.split('?')[0]!, path])]
 }
 
-/** gunicorn cuts the path as sent, and earlier releases do so wherever they find `SCRIPT_NAME` in it. Middleware cuts the decoded path. */
+/** gunicorn cuts the path as sent, and earlier releases do so wherever they find `SCRIPT_NAME` in it. Middleware cuts another form. */
 function withoutPrefixes(path: string, overrides: readonly Override[]): string[] {
   return overrides.flatMap(({ name, effect, value }) => {
     const prefix = effect === 'prefix' && value.replace(/\/$/, '')
     if (!prefix) return []
-    return [...new Set([path, decodeEscapes(path)])].flatMap(form =>
+    return [...new Set<string>([path, decodeEscapes(path), ...Object.values(judgePath(path) ?? {})])].flatMap(form =>
       [...new Set([prefix, value])].flatMap(each => {
         const at = form.indexOf(each)
         return at === 0 || (at > 0 && name === 'script-name') ? form.slice(at + each.length).replace(/^\/?/, '/') : []

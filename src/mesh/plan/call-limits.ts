@@ -29,7 +29,10 @@ export function limitsOfCaller({ authorizer, self }: SidecarPlan, caller: Princi
   return all.filter(each => quotaText(each.quota) !== '')
 }
 
-/** The first route of `RateLimits` that matches a request replaces the limit of the instance. */
+/**
+ * The first route of `RateLimits` that matches a request replaces the limit of the instance. If the forms of its path lead to different
+ * limits, the lowest applies.
+ */
 export function compileServiceLimits({ service, rateLimits }: Self): (request: HttpFacts | undefined) => CallLimit | undefined {
   const { routes = [], ...quota } = rateLimits?.instanceLevel ?? {}
   const name = `RateLimits of service-defaults/${service}`
@@ -43,6 +46,10 @@ export function compileServiceLimits({ service, rateLimits }: Self): (request: H
   )
   return request => {
     const path = request && judgePath(request.path)
-    return (path && ofRoutes[matcher.judge(request, path)]) ?? ofInstance
+    if (!request || !path) return ofInstance
+    const limits = matcher.matchesByForm(request, path).map(route => ofRoutes[route] ?? ofInstance)
+    return limits.reduce((lowest, each) => (rateOf(each) < rateOf(lowest) ? each : lowest))
   }
 }
+
+const rateOf = (limit: CallLimit | undefined) => limit?.quota.requestsPerSecond || Infinity

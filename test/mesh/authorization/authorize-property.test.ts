@@ -32,7 +32,13 @@ function reference(sources: readonly Source[], context: AuthorizeContext, princi
       if ((each.peer ?? '') !== peer || (each.name !== '*' && each.name !== identity.service)) continue
       if (!each.permissions?.length) return each.action === 'allow'
       if (request === undefined || !context.httpLike) return false
-      const forms = [request.path, normal(request.path)!]
+      const unescaped = decodeURIComponent(request.path)
+      const forms = [
+        request.path,
+        normal(request.path)!,
+        unescaped,
+        new URL(unescaped.replace(/^\/{2,}[^/]*/, '//app'), 'http://app').pathname,
+      ]
       return forms.every(path => scan(each.permissions!, { ...request, path }, fallback))
     }
   }
@@ -53,7 +59,7 @@ function scan(permissions: readonly Rule[], request: HttpFacts, fallback: boolea
 
 /** Normalizes by rewriting until nothing changes. Generated paths escape only a dot and the letter a. */
 function normal(path: string): string | undefined {
-  if (/%(?!2e|61)/.test(path)) return undefined
+  if (/%(?!2e|61)/.test(path) || (path.includes('//') && /\/(\.|%2e){2}(\/|$)/.test(path))) return undefined
   let now = path.replaceAll('%2e', '.').replaceAll('%61', 'a').replace(/\/+/g, '/')
   for (;;) {
     const next = now.replace(/\/\.(\/|$)/, '/').replace(/^\/\.\.(\/|$)/, '/')

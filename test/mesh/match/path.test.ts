@@ -1,11 +1,11 @@
 // The forms of a path: differences between how a rule and an app could read it.
 import t from 'tap'
-import { byteString, judgePath } from '../../../src/mesh/match/path.ts'
+import { byteString, derivedForms, judgePath, withFinalSlash } from '../../../src/mesh/match/path.ts'
 import * as fc from '../../support/fast-check.ts'
 
 t.test('a plain path is one form', t => {
   for (const path of ['/', '/a', '/a/b.c', '/a=b&c', '/~x', '/a/..b', '*']) {
-    t.same(judgePath(path), { raw: path, normalised: path, decoded: path, bare: path })
+    t.same(judgePath(path), Object.fromEntries(['raw', ...derivedForms].map(form => [form, path])))
   }
   t.end()
 })
@@ -23,14 +23,13 @@ t.test('a path is normalised: unreserved escapes, dot segments, slashes, case of
     ['/..', '/', '/'],
     ['/../../a', '/a', '/a'],
     ['/a/b/..', '/a/', '/a/'],
-    ['/a//../b', '/b', '/b'],
-    ['/caf%c3%a9', '/caf%C3%A9', '/caf\xc3\xa9'],
+    ['/caf%c3%a9', '/caf%C3%A9', '/caf%C3%A9'],
     ['/a%2fb', '/a%2Fb', '/a/b'],
-    ['/a%5Cb', '/a%5Cb', '/a/b'],
-    ['/a\\b', '/a\\b', '/a/b'],
+    ['/a%5Cb', '/a%5Cb', '/a\\b'],
+    ['/a\\b', '/a\\b', '/a\\b'],
     ['/a%252Fb', '/a%252Fb', '/a%2Fb'],
   ]
-  for (const [raw, normalised, decoded] of cases) t.same(judgePath(raw), { raw, normalised, decoded, bare: decoded }, raw)
+  for (const [raw, normalised, decoded] of cases) t.has(judgePath(raw), { raw, normalised, decoded, bare: decoded }, raw)
   t.end()
 })
 
@@ -68,6 +67,37 @@ t.test('a malformed path is refused', t => {
   t.end()
 })
 
+t.test('a path is refused if servers disagree about the segment that its .. removes', t => {
+  for (const path of [
+    '/inbox/..%2Fprivate%2Fx/../b.txt',
+    '/inbox/%2e%2e%2fprivate%2fx/%2e%2e/b.txt',
+    '/inbox/a%2Fb/c/../../x',
+    '/inbox/a\\b/../x',
+    '/a//../b',
+    '/a//b/../../c',
+    '/x/;/../admin',
+    '/inbox/%252e%252e/private',
+    '/inbox/..\xa0',
+  ]) {
+    t.equal(judgePath(path), undefined, path)
+  }
+  t.end()
+})
+
+t.test('a path is also read as routers, Windows and URL parsers do', t => {
+  t.has(judgePath('/%61dmin/../x'), { unescaped: '/admin/../x' })
+  t.has(judgePath('/;a%2Fadmin%5Cx'), { loose: '/admin/x' })
+  t.has(judgePath('//host/admin'), { url: '/admin' })
+  t.has(judgePath('/\\host/admin'), { url: '/admin' })
+  t.end()
+})
+
+t.test('a regex for a final slash loses its anchors, but no literal dollar sign', t => {
+  t.equal(withFinalSlash('^/a$|^/b$'), '(?:^/a|^/b)/')
+  t.equal(withFinalSlash(String.raw`/\$a[$]\Q$\E$`), String.raw`(?:/\$a[$]\Q$\E)/`)
+  t.end()
+})
+
 t.test('normalising again changes nothing, and leaves no dot segment, double slash or needless escape', t => {
   const piece = fc.constantFrom('a', '.', '..', '/', '//', '%2e', '%2E', '%2f', '%61', '%41', '%25', '%c3', '\\', ';', '~')
   fc.assert(
@@ -79,7 +109,7 @@ t.test('normalising again changes nothing, and leaves no dot segment, double sla
         again?.normalised === judged.normalised &&
         again.decoded === judged.decoded &&
         !/\/\/|\/\.\.?(?:\/|$)|%61|%2e/i.test(judged.normalised) &&
-        !/\/\/|\/\.\.?(?:\/|$)|\\/.test(judged.decoded)
+        !/\/\/|\/\.\.?(?:\/|$)|\\/.test(judged.loose)
       )
     }),
     { numRuns: process.env.ISTHMUS_DEEP === '1' ? 100_000 : 3000 },
@@ -104,7 +134,7 @@ t.test('text of a configuration is compared as the bytes that a client sends', t
 })
 
 t.test('a path is also read without the parameters of its segments, as servlet containers do', t => {
-  const cases = { '/;/admin': '/admin', '/api;x=1/orders;y': '/api/orders', '/x/;/../admin': '/admin', '/;%2f/%61': '/a', '/a%3Bb': '/a;b' }
+  const cases = { '/;/admin': '/admin', '/api;x=1/orders;y': '/api/orders', '/;%2f/%61': '/a', '/a%3Bb': '/a;b' }
   for (const [path, bare] of Object.entries(cases)) t.match(judgePath(path), { raw: path, bare })
   t.end()
 })

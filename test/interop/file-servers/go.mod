@@ -1,0 +1,3 @@
+module file-servers
+
+go 1.19

@@ -4,7 +4,7 @@
 export const version = '0.5.0'
 
 /** The last format in agent/state/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
-export const dataFormat = 10
+export const dataFormat = 11
 
 /** Defined by scripts/build-program.js. */
 declare const ISTHMUS_COMMIT: string | undefined

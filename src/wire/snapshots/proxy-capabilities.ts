@@ -26,6 +26,7 @@ const declarable = [
   'pinned-apps',
   'request-overrides',
   'queries',
+  'partner-bounds',
   'cached-plan',
 ] as const
 

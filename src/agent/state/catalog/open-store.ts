@@ -26,6 +26,8 @@ export const namesFormat = 9
 export const instanceKeysFormat = 10
 /** The first data format that supports sameness groups, and the failover policies and locality settings of resolvers. */
 export const groupsFormat = 10
+/** The first data format that ties a peer's name to its cluster, and in which an app has a Host by default. */
+export const partnersFormat = 11
 
 /** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
@@ -59,6 +61,8 @@ export const migrations: readonly Migration[] = [
   // An imported service without keys is called through its gateways, until the peer sends it again. Earlier builds would apply the
   // intention for a sameness group to local callers.
   { format: instanceKeysFormat, about: "keys of peers' instances, and sameness groups", entry: entry => entry },
+  // Earlier builds would serve a held peering, and would give a deleted peer's shares to another cluster.
+  { format: partnersFormat, about: "the clusters behind peers' names", entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

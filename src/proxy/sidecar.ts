@@ -268,7 +268,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     if (!identity) return
     // A JWKS server may be an upstream, so JWT keys are fetched only after the ports of upstreams are bound.
     let allowFetch!: () => void
-    this.#keys.update(plan.jwtProviders, new Promise<void>(resolve => (allowFetch = resolve)))
+    this.#keys.update(plan.allJwtProviders, new Promise<void>(resolve => (allowFetch = resolve)))
     try {
       const isFirst = this.#binding === undefined
       const binding = this.#bind(plan, identity)

@@ -105,7 +105,7 @@ function normalizationOf({ state }: Version) {
 }
 
 function jwtProvidersOf({ state, access }: Version): Map<string, object> {
-  const names = providersOf({ sources: access.routes.flatMap(each => each.atTarget?.source ?? []) })
+  const names = providersOf({ sources: access.routes.flatMap(each => each.rules.flatMap(rule => rule.source ?? [])) })
   return new Map(names.map(name => [name, { ...state.get('jwt-provider', name), createIndex: 0, modifyIndex: 0 }]))
 }
 

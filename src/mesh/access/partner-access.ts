@@ -13,7 +13,7 @@ import {
 } from '../authorization/effective-access.ts'
 import { expiryMsOf, type Permission } from '../config/intention-entry.ts'
 import { protocolOf } from '../config/protocol.ts'
-import type { Quota } from '../config/quotas.ts'
+import { stricterQuota, type Quota } from '../config/quotas.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import { compileChain } from '../routing/discovery-chain-compiler.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
@@ -53,7 +53,7 @@ export interface NameAccess {
   exact: Access | undefined
   /** When the last open route closes. */
   expiresAt: string | undefined
-  /** The quota at the called service, or else at the first target that accepts the caller. */
+  /** The quota at the called service, or else on the first route whose target accepts the caller. */
   limits: Quota | undefined
 }
 
@@ -112,7 +112,7 @@ export class PartnerAccess {
       isOpen: open.length > 0,
       exact: open.length === routes.length ? exactRule(routes) : undefined,
       expiresAt: ends.sort((a, b) => endMsOf(b) - endMsOf(a))[0]?.source?.expiresAt,
-      limits: (open.find(each => isSameName(each.target, name)) ?? open[0])?.atTarget?.source?.limits,
+      limits: (open.find(each => isSameName(each.target, name)) ?? open[0])?.rules.map(each => each.source?.limits).reduce(stricterQuota),
     }
   }
 
@@ -131,7 +131,8 @@ export class PartnerAccess {
   #onRoute(route: PartnerRoute, caller: Caller, name: string): RouteAccess | undefined {
     const { target, match, isFailover, editsRequests, plan } = route
     const atName = isSameName(target, name) ? undefined : this.direct.acrossRoutes(caller, name)
-    if (atName?.requests === 'some' && !allowingPermissions(atName).some(({ http = {} }) => mayMatchBoth(http, match))) return undefined
+    const hasPaths = atName?.requests === 'some' && atName.source!.permissions?.length
+    if (hasPaths && !allowingPermissions(atName).some(({ http = {} }) => mayMatchBoth(http, match))) return undefined
     const atTarget = target === '' || this.entries.isUnserved?.(target) ? undefined : this.direct.of(caller, target)
     const rules = [atName, atTarget].filter(each => each !== undefined)
     const isOpen = atTarget !== undefined && rules.every(each => each.requests !== 'none')

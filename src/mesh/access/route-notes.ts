@@ -1,21 +1,22 @@
 /** Finds where the routes of a name keep a share from meaning what it says: calls that fail, and terms that are not enforced. */
 import { type Advice, adviceOf, type AdviceText, advise } from '../../lib/text/advice.ts'
-import { expiryMsOf, providersOf } from '../config/intention-entry.ts'
+import { expiryMsOf } from '../config/intention-entry.ts'
 import { quotaText } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
 import { requestTermsOf, remainingText } from '../sharing/shares.ts'
 import { callerText, type MayRead } from './access-text.ts'
+import { sameEndMs, termsOnlyAtName } from './lost-terms.ts'
 import type { NameAccess, RouteAccess } from './partner-access.ts'
 import type { PartnerRoute } from './partner-routes.ts'
 import { refusedSample } from './route-samples.ts'
+import type { IncapableProxy, Term } from '../authorization/called-name.ts'
 import type { Access } from '../authorization/effective-access.ts'
 import { rewritten } from '../routing/routing.ts'
 
 export interface NoteContext {
   mayRead: MayRead
   isExported: (service: string, peer: string) => boolean
-  /** Describes a running proxy that should apply the intentions of `name` to the peer's calls to `target`, but cannot. */
-  incapableProxy?: ((name: string, target: string, peer: string) => string | undefined) | undefined
+  incapableProxy?: IncapableProxy | undefined
 }
 
 export function routeAdvice(access: NameAccess, context: NoteContext): Advice[] {
@@ -28,28 +29,32 @@ export function routeNotes(access: NameAccess, context: NoteContext): AdviceText
   return routeAdvice(access, context).map(adviceOf)
 }
 
-/** Returns a note for each proxy that lets calls through although the called name's intention refuses them, now or after its expiry. */
+/** Returns a note for each term of the called name that a proxy cannot enforce, and that the route's target does not have itself. */
 export function unenforcedNotes(access: NameAccess, context: NoteContext): string[] {
-  const { name, caller } = access
-  return indirectRoutes(access, context).flatMap(({ target, atTarget, rules }) => {
-    const isRestricted = rules.some(each => each !== atTarget && (each.requests !== 'all' || each.source!.expiresAt))
-    const isAccepted = atTarget && atTarget.requests !== 'none' && isReachable(access, target, context)
-    const proxy = isRestricted && isAccepted && context.incapableProxy?.(name, target, caller.peer!)
-    const to = targetText(target, context)
-    return proxy
-      ? `the intention for ${callerText(caller)} at ${name} is not enforced on calls that go to ${to}, because ${proxy}; use a current proxy of isthmus, or restrict ${to} in the same way`
-      : []
-  })
+  return indirectRoutes(access, context)
+    .filter(({ target }) => context.incapableProxy && isReachable(access, target, context))
+    .flatMap(route => termsOnlyAtName(access, route).flatMap(term => lossText(access, route.target, term, context) ?? []))
+}
+
+const termNames: Record<Term, string> = { end: 'intention', paths: 'intention', jwt: 'JWT requirement', quota: 'quota' }
+
+/** Describes what becomes of a term that only the called name has. Undefined if the proxies enforce it. */
+export function lossText({ name, caller }: NameAccess, target: string, term: Term, context: NoteContext): string | undefined {
+  const proxy = context.incapableProxy?.({ name, target, peer: caller.peer!, term })
+  if (proxy === undefined) return undefined
+  const [to, what] = [targetText(target, context), `the ${termNames[term]} for ${callerText(caller)} at ${name}`]
+  const effect = proxy.refusesCalls ? `cannot be checked at ${to}, so the calls that go there are refused` : `is not enforced on calls that go to ${to}`
+  return `${what} ${effect}, because ${proxy.text}; use a current proxy of isthmus, or restrict ${to} in the same way`
 }
 
 /** Returns the routes of an exported name that lead to another service, or edit the request. */
-function indirectRoutes({ name, caller, routes, failovers }: NameAccess, { isExported }: NoteContext): RouteAccess[] {
+export function indirectRoutes({ name, caller, routes, failovers }: NameAccess, { isExported }: NoteContext): RouteAccess[] {
   const others = [...routes, ...failovers].filter(each => each.editsRequests || !isSameName(each.target, name))
   return others.length > 0 && isExported(name, caller.peer!) ? others : []
 }
 
 /** False for a failover target that the peer may not use (`mayFailOverTo`). */
-function isReachable({ routes, caller }: NameAccess, target: string, { isExported }: NoteContext): boolean {
+export function isReachable({ routes, caller }: NameAccess, target: string, { isExported }: NoteContext): boolean {
   return routes.some(each => isSameName(each.target, target)) || isExported(target, caller.peer!)
 }
 
@@ -72,12 +77,7 @@ function* notesOfRoute(access: NameAccess, route: RouteAccess, context: NoteCont
   if (refused)
     yield `${calls} such as ${refused} are refused by the terms of ${to}${route.editsRequests ? ', which apply to the request after the route has rewritten it' : ''}`
   const there = atTarget!.source!
-  if (quotaText(source.limits) && quotaText(source.limits) !== quotaText(there.limits))
-    yield `the quota for ${calls} is not enforced on those that go to ${to}; set it in the share of ${to}, too`
-  if (providersOf({ sources: [source] }).some(each => !providersOf({ sources: [there] }).includes(each)))
-    yield `the JWT requirement for ${calls} is not enforced on those that go to ${to}; add it to the intentions of ${to}`
-  // Shares that were made one after the other, for the same duration, need no warning.
-  if (expiryMsOf(there) < expiryMsOf(source) - 3_600_000)
+  if (expiryMsOf(there) < expiryMsOf(source) - sameEndMs)
     yield `${calls} that go to ${to} end at ${there.expiresAt}, with the share of ${to}`
 }
 

@@ -1,45 +1,82 @@
 /**
  * Applies the intentions of the name that a partner has called to requests that are routed to another service. They can only refuse: the
  * target's own intentions must allow the request too, and decide alone for a caller that the called name's entry does not match.
- * A mesh gateway applies them if it terminates TLS. Otherwise the target's sidecar does, by the TLS server name.
+ *
+ * The target's sidecar learns the name from the TLS server name, or from the mesh gateway that has terminated TLS (called-header.ts). That
+ * gateway applies the intentions itself, except for their JWT requirements and quotas.
  */
-import type { ServiceIntentions } from '../config/intention-entry.ts'
-import type { HttpFacts } from '../match/http-facts.ts'
-import type { Intentions } from '../snapshot/snapshot.ts'
-import { compileOrigin, groupByPeer, type CallerRule, type Decision } from './authorize.ts'
+import { providersOf, type ServiceIntentions } from '../config/intention-entry.ts'
+import type { Intentions, JwtProviderResource } from '../snapshot/snapshot.ts'
+import { compileOrigin, groupByPeer, type CallerRule } from './authorize.ts'
 import { sourcesOf } from './intention-sources.ts'
+
+type Source = Intentions['sources'][number]
+
+/** `end` stands for a denial or an expiry, and `paths` also for methods and headers. */
+export type Term = 'end' | 'paths' | 'jwt' | 'quota'
+
+/** Describes a running proxy that should enforce a term of `name` on the peer's calls to `target`, but cannot. */
+export type IncapableProxy = (route: { name: string; target: string; peer: string; term: Term }) => { text: string; refusesCalls: boolean } | undefined
+
+export function needsJwt(source: Source | undefined): boolean {
+  return source !== undefined && (source.jwt !== undefined || source.permissions?.some(each => each.jwt) === true)
+}
+
+export function withoutJwt({ jwt: _ofEntry, withJwt: _hidden, ...source }: Source): Source {
+  return { ...source, permissions: source.permissions?.map(({ jwt: _jwt, ...permission }) => permission) }
+}
 
 /**
  * Returns the sources that follow a call to another service. The `*` entry is not among them, because it applies at the target anyway. JWT
- * requirements are left out, because only the sidecars of the called service have the keys.
+ * requirements move to `withJwt`: a proxy that does not know that field has no keys for them, and would refuse every caller.
  */
-export function calledSources(entry: ServiceIntentions | undefined, sources = entry?.sources ?? []): Intentions['sources'] {
-  const ofPeers = sources
-    .filter(each => each.peer)
-    .map(each => Object.assign({}, each, { permissions: each.permissions?.map(({ jwt: _jwt, ...permission }) => permission) }))
-  return entry ? sourcesOf({ ...entry, jwt: undefined }, ofPeers) : []
+export function calledSources(entry: ServiceIntentions | undefined, sources = entry?.sources ?? []): Source[] {
+  const ofPeers = sources.filter(each => each.peer)
+  return (entry ? sourcesOf(entry, ofPeers) : []).map(each =>
+    needsJwt(each) ? Object.assign(withoutJwt(each), { withJwt: { jwt: each.jwt, permissions: each.permissions } }) : each,
+  )
+}
+
+export function providersOfCalled(sources: readonly Source[]): string[] {
+  return providersOf({ sources: sources.flatMap(each => each.withJwt ?? []) })
+}
+
+interface CalledOptions extends Omit<Intentions, 'sources'> {
+  /** Default: true. */
+  httpLike?: boolean
 }
 
 export class CalledName {
-  readonly #sources: ReadonlyMap<string, Intentions['sources']>
+  /** The sources, with their JWT requirements. */
+  readonly sources: readonly Source[]
+  /** The providers that the sources name. Only the targets get them. */
+  readonly jwtProviders: ReadonlyMap<string, JwtProviderResource>
+  /** True if a route of the name gives its target another path or other headers than the caller has sent. */
+  readonly editsRequests: boolean
+  readonly #httpLike: boolean
+  readonly #sourcesByPeer: ReadonlyMap<string, Source[]>
   readonly #byPeer = new Map<string, (caller: string) => CallerRule>()
+  #withoutJwt: CalledName | undefined
 
-  constructor(sources: Intentions['sources']) {
-    this.#sources = groupByPeer(sources)
+  constructor(sources: readonly Source[], { jwtProviders = {}, editsRequests = false, httpLike = true }: CalledOptions = {}) {
+    this.sources = sources.map(each => (each.withJwt ? { ...each, ...each.withJwt } : each))
+    this.jwtProviders = new Map(Object.entries(jwtProviders))
+    this.editsRequests = editsRequests
+    this.#httpLike = httpLike
+    this.#sourcesByPeer = groupByPeer(this.sources)
+  }
+
+  /** The same intentions for a mesh gateway, which leaves JWTs to the target. */
+  get withoutJwt(): CalledName {
+    return (this.#withoutJwt ??= new CalledName(this.sources.map(withoutJwt)))
   }
 
   /** Returns undefined if no source matches the caller. */
   ruleOf(peer: string, caller: string): CallerRule | undefined {
-    const sources = this.#sources.get(peer)
+    const sources = this.#sourcesByPeer.get(peer)
     if (sources === undefined) return undefined
-    if (!this.#byPeer.has(peer)) this.#byPeer.set(peer, compileOrigin(sources, peer, { defaultAction: 'deny', httpLike: true }))
+    if (!this.#byPeer.has(peer)) this.#byPeer.set(peer, compileOrigin(sources, peer, { defaultAction: 'deny', httpLike: this.#httpLike }))
     const rule = this.#byPeer.get(peer)!(caller)
     return rule.source && rule
-  }
-
-  /** Returns the decision if it refuses the request, or the connection if there is no request. */
-  refusal(peer: string, caller: string, request: HttpFacts | undefined): Decision | undefined {
-    const decision = this.ruleOf(peer, caller)?.authorize(request)
-    return decision?.allow ? undefined : decision
   }
 }

@@ -87,7 +87,10 @@ export class EffectiveAccess {
   acrossRoutes({ name: caller, peer }: Caller, name: string): Access | undefined {
     if (!peer) return undefined
     const [key, entry] = [`${peer}/${nameKey(name)}`, this.#entries.intentions(name)]
-    if (!this.#called.has(key)) this.#called.set(key, new CalledName(calledSources(entry, sourcesFrom(entry, { peer }))))
+    if (!this.#called.has(key)) {
+      const httpLike = isHttpLike(this.#entries.protocol(name))
+      this.#called.set(key, new CalledName(calledSources(entry, sourcesFrom(entry, { peer })), { httpLike }))
+    }
     const rule = this.#called.get(key)!.ruleOf(peer, caller)
     return rule && this.#withReason(rule)
   }

@@ -36,6 +36,21 @@ export function burstOf({ requestsPerSecond = 0, requestsMaxBurst }: Quota): num
   return requestsMaxBurst || Math.ceil(requestsPerSecond)
 }
 
+/** Returns the lower rate and the lower concurrency of two quotas. */
+export function stricterQuota(one: Quota | undefined, other: Quota | undefined): Quota | undefined {
+  if (isWithinQuota(one, other)) return one
+  if (isWithinQuota(other, one)) return other
+  const slower = (one!.requestsPerSecond || Infinity) <= (other!.requestsPerSecond || Infinity) ? one! : other!
+  const concurrency = Math.min(one!.maxConcurrentRequests || Infinity, other!.maxConcurrentRequests || Infinity)
+  return { ...slower, ...(concurrency < Infinity && { maxConcurrentRequests: concurrency }) }
+}
+
+/** True if `quota` admits no more than `bound` in any respect. */
+export function isWithinQuota(quota: Quota = {}, bound: Quota = {}): boolean {
+  const boundsOf = (each: Quota) => [each.requestsPerSecond, burstOf(each), each.maxConcurrentRequests].map(value => value || Infinity)
+  return boundsOf(quota).every((value, at) => value <= boundsOf(bound)[at]!)
+}
+
 /** Formats limits for display. Returns an empty string if nothing is limited. */
 export function quotaText(limit: Partial<PeerLimit> = {}): string {
   const { requestsPerSecond: rate, requestsMaxBurst: burst, maxConcurrentRequests: concurrent, maxConnections, bytesPerSecond } = limit

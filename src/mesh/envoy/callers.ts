@@ -6,6 +6,7 @@ import { compareText } from '../../lib/collections/order.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { allowedNames } from './allowed-names.ts'
+import { calledRules } from './called-names.ts'
 import { callerHeader, removingForgedCallers, truthfulHeaders } from './caller-header.ts'
 import type { Configuration } from './configuration.ts'
 import { alpnOf, httpManager, rbacFilter, scriptFilter, scriptOfRoute, tcpProxy, tracingOf } from './filters.ts'
@@ -56,13 +57,14 @@ export class Callers {
     this.#tls = serverTls(alpnOf(self.protocol), addCallerRoots(into, `callers${suffix}`, roots, names), self.incomingTls, `leaf${suffix}`)
     this.#tokens = plan.l7 ? notingTokens(tokenProviders(into, jwtProviders)) : []
     this.#tracing = tracingOf(into, self)
-    this.from = [self, authorizer, this.#isRevoked, ...jwtProviders.values()]
+    this.from = [self, authorizer, this.#isRevoked, ...jwtProviders.values(), ...plan.calledNames.values()]
   }
 
   /** Adds the routes to the configuration at once, and returns a function that builds the filter chain. */
   chain(onward: Onward): () => Json {
-    const { self, authorizer, l7 } = this.#plan
-    if (l7) this.#into.add('routes', onward.routes, () => this.#routes(onward), [self, authorizer, JSON.stringify(onward)])
+    const { self, authorizer, calledNames, l7 } = this.#plan
+    const from = [self, authorizer, JSON.stringify(onward), ...calledNames.values()]
+    if (l7) this.#into.add('routes', onward.routes, () => this.#routes(onward), from)
     return () => ({
       // Envoy cannot abort in-flight requests at once. Renaming the filter chain drains it, so that they end within Envoy's drain time.
       name: this.#isRevoked ? `revoked ${onward.routes}` : undefined,
@@ -76,11 +78,11 @@ export class Callers {
    * there, so they are in the filters, and the script runs for every path.
    */
   guards(): Guards {
-    const { authorizer, l7 } = this.#plan
+    const { l7 } = this.#plan
     const ofRequests = () => [
       ...this.#tokens,
       extension(scriptFilter['name'] as string, 'filters.http.lua.v3.Lua', { default_source_code: { inline_string: this.#script() } }),
-      extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: rbacRules(authorizer.callerRules(), 'unusual', this.#into.around) }),
+      extension(rbacFilter, 'filters.http.rbac.v3.RBAC', { rules: this.#rules('unusual') }),
       ...instanceLimitOf(this.#plan.self),
       ...this.#forHost(),
     ]
@@ -93,8 +95,12 @@ export class Callers {
     }
   }
 
+  #rules(judged: Judged): Json {
+    return rbacRules(this.#plan.authorizer.callerRules(), judged, this.#into.around, calledRules(this.#plan, judged !== 'connection'))
+  }
+
   #ofConnections(): Json {
-    const rules = rbacRules(this.#plan.authorizer.callerRules(), 'connection')
+    const rules = this.#rules('connection')
     return extension('envoy.filters.network.rbac', 'filters.network.rbac.v3.RBAC', { stat_prefix: 'connect_authz', rules })
   }
 
@@ -150,8 +156,7 @@ export class Callers {
   }
 
   #routes({ cluster, routes, action, requestTimeoutMs }: Onward): Json {
-    const { self, authorizer } = this.#plan
-    const sides = authorizer.callerRules()
+    const { self } = this.#plan
     const timeoutMs = requestTimeoutMs ?? (self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs)
     const route = {
       cluster,
@@ -162,7 +167,7 @@ export class Callers {
     }
     const limits = new RateLimits(this.#plan)
     const rules = (judged: Judged) => ({
-      [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: rbacRules(sides, judged, this.#into.around) } }),
+      [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: this.#rules(judged) } }),
       ...limits.ofRoute(judged),
     })
     const common = { route, request_headers_to_remove: self.hidesClientCert ? [callerHeader] : [] }

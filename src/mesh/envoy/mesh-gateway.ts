@@ -3,6 +3,8 @@ import { partitionOf } from '../names/partition-name.ts'
 import type { GatewayPlan, GatewayRoute } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { internalSni } from '../names/sni.ts'
+import { nameKey } from '../names/service-name.ts'
+import { tellingTargets } from './called-names.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { addByServerName, alpnOf, httpManager, rbacFilter, tcpProxy } from './filters.ts'
@@ -31,7 +33,10 @@ export function addMeshGateway(into: Configuration, plan: GatewayPlan): void {
     if (realm === undefined) continue
     const called = new Called(upstream, plan, clusters)
     const routes = called.routes()
-    into.put('routes', routeTable(upstream, routes, askingForUnreached))
+    into.put('routes', {
+      ...routeTable(upstream, routes, askingForUnreached),
+      ...tellingTargets(upstream, plan.calledNames.get(nameKey(upstream))),
+    })
     chains.set(sni, () => endingTls(plan, route, called.protocol, realm, setsHost(routes)))
     from.push(sni, upstream, called.protocol, realm, setsHost(routes))
   }

@@ -3,9 +3,10 @@ import type { CallerRules } from '../authorization/authorize.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import type { Intentions } from '../snapshot/snapshot.ts'
 import { realmOf } from '../names/spiffe.ts'
+import type { CalledRules } from './called-names.ts'
 import type { Surroundings } from './configuration.ts'
 import { quoted, regex, type Json } from './forms.ts'
-import { connectionRule, requestRule, type Condition } from './request-rules.ts'
+import { connectionRule, not, requestRule, type Condition } from './request-rules.ts'
 
 type Source = Intentions['sources'][number]
 /** The traffic that a set of rules applies to: TCP connections, requests with a plain path (`plainPath`), or requests with any other path. */
@@ -66,8 +67,20 @@ function groupsOf(side: CallerRules, sides: readonly CallerRules[], isMerged?: (
   return groups
 }
 
-export function rbacRules(sides: readonly CallerRules[], judged: Judged, { joinsHeaders }: Pick<Surroundings, 'joinsHeaders'> = {}): Json {
+export function rbacRules(
+  sides: readonly CallerRules[],
+  judged: Judged,
+  { joinsHeaders }: Pick<Surroundings, 'joinsHeaders'> = {},
+  calledNames: readonly CalledRules[] = [],
+): Json {
   const policies: Record<string, Json> = {}
+  const allow = (name: string, principals: Json[], conditions: readonly Condition[], sources: readonly (Source | undefined)[]) => {
+    if (conditions.includes(false)) return
+    const rules = conditions.filter(each => each !== true)
+    const endMs = Math.min(...sources.map(each => (each ? expiryMsOf(each) : Infinity)))
+    const permissions = [rules.length > 1 ? { and_rules: { rules } } : (rules[0] ?? { any: true })]
+    policies[name] = { principals, permissions, condition: endMs < Infinity ? beginsBefore(endMs) : undefined }
+  }
   for (const side of sides) {
     const ruleOf = (source: Source | undefined): Condition =>
       source === undefined
@@ -75,11 +88,21 @@ export function rbacRules(sides: readonly CallerRules[], judged: Judged, { joins
         : judged === 'connection'
           ? connectionRule(source)
           : requestRule(source, side.defaultAllow, judged === 'plain', joinsHeaders)
+    const routed = calledNames.flatMap(called =>
+      called.sides.filter(each => each.peer === side.peer).map(each => ({ called, groups: groupsOf(each, sides) })),
+    )
+    const isDirect = routed.map(({ called }) => not(called.isCalled))
     for (const { name, source, principals } of groupsOf(side, sides, each => !each.expiresAt && ruleOf(each) === true)) {
       const rule = ruleOf(source)
       if (rule === false) continue
-      const condition = source?.expiresAt ? beginsBefore(expiryMsOf(source)) : undefined
-      policies[name] = { principals: principals(judged), permissions: [rule === true ? { any: true } : rule], condition }
+      allow(name, principals(judged), [rule, ...isDirect], [source])
+      // A call to another name must also pass the intention of that name.
+      for (const { called, groups } of routed)
+        for (const group of groups) {
+          const both = and(or(...principals(judged)), or(...group.principals(judged)))
+          const atName = group.source === undefined || ruleOf(called.remaining(group.source, source!))
+          allow(`${name} as ${group.name} => ${called.name}`, [both], [called.isCalled, rule, atName], [source, group.source])
+        }
     }
   }
   return { action: 'ALLOW', policies }

@@ -5,6 +5,7 @@
  * all connections of the service are closed.
  */
 import type { CallerRules } from '../authorization/authorize.ts'
+import type { CalledName } from '../authorization/called-name.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import type { Plan, SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
@@ -34,6 +35,7 @@ export function servedBy(plan: Plan): Map<string, SidecarPlan> {
 export function revokes(before: SidecarPlan, now: SidecarPlan | undefined): boolean {
   if (now === undefined || (before.self.transparent?.isPermissive && !now.self.transparent?.isPermissive)) return true
   for (const [realm, { pems }] of before.inboundRoots) if (pems.some(pem => !now.inboundRoots.get(realm)?.pems.includes(pem))) return true
+  for (const [name, called] of now.calledNames) if (narrowsCalled(before.calledNames.get(name), called, before.l7)) return true
   if (before.authorizer === now.authorizer) return false
   const sides = now.authorizer.callerRules()
   return before.authorizer.callerRules().some(side => {
@@ -45,6 +47,18 @@ export function revokes(before: SidecarPlan, now: SidecarPlan | undefined): bool
       return old !== false && rule !== true && JSON.stringify(old) !== JSON.stringify(rule)
     }
     return ['*', ...names].some(name => narrows(name, true) || narrows(name, false))
+  })
+}
+
+/** True if the intentions of a name that is routed here may deny a call that they allowed. */
+function narrowsCalled(before: CalledName | undefined, now: CalledName, l7: boolean): boolean {
+  if (before === undefined || before === now) return false
+  return [...before.sources, ...now.sources].some(({ peer, name }) => {
+    const [old, rule] = [before, now].map(called => {
+      const source = called.ruleOf(peer!, name)?.source
+      return source === undefined || (l7 ? requestRule(source, false, true) : connectionRule(source))
+    })
+    return old !== false && rule !== true && JSON.stringify(old) !== JSON.stringify(rule)
   })
 }
 

@@ -4,6 +4,8 @@
  */
 import { namePortAdvice } from '../catalog/kubernetes.ts'
 import { ruleOf, type Decision, type Principal, type RuleView } from '../authorization/authorize.ts'
+import { CalledName, type Term } from '../authorization/called-name.ts'
+import { keepsJwt } from '../authorization/stricter-jwt.ts'
 import { isHttpLike } from '../config/protocol.ts'
 import { limitOfPeer, quotaText } from '../config/quotas.ts'
 import { compileServiceLimits, limitsOfCaller } from '../plan/call-limits.ts'
@@ -14,7 +16,7 @@ import type { SidecarPlan } from '../plan/plan.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
 import type { Provenance, ServiceName, WhyRule, WhyStep } from './why-report.ts'
-import { shown, isSameName } from '../names/service-name.ts'
+import { shown, isSameName, nameKey } from '../names/service-name.ts'
 import { decisionCode } from './decision-facts.ts'
 import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
 import { isObject } from '../../lib/shape.ts'
@@ -93,19 +95,33 @@ export function explainIntentions(
 
 /** Returns a step if a partner's call is routed to another service, and the name that it called has an intention for it. */
 export function explainCalledName(
-  { plan: { self, l7 } }: CalledSidecar,
+  { plan: { self, l7, calledNames }, ...sidecar }: CalledSidecar,
   { source, destination: { service: name }, request }: { source: ServiceName; destination: ServiceName; request: RouteFacts },
   entries: Pick<WhyScene, 'indexOf' | 'calledName' | 'incapableProxy'>,
 ): WhyStep | undefined {
   const rule = isSameName(name, self.service) ? undefined : entries.calledName(name).ruleOf(source.peer, source.service)
   if (rule === undefined) return undefined
-  const decision = rule.authorize(l7 ? request : undefined)
+  const verified = sidecar.tokens(request)
+  const decision = rule.authorize(l7 ? request : undefined, verified.assumingSigned ?? verified)
   const from = [{ entry: `service-intentions/${name}`, index: entries.indexOf('service-intentions', name) ?? 0 }]
-  if (decision.allow) return { step: 'intentions', state: 'ok', from, text: `${ruleOf(rule.source!)} lets it go on to ${self.service}` }
-  const [text, next] = [`${ruleOf(rule.source!)} does not allow it`, advised`to see the terms: ${isthmus`share ${name}`}`]
-  const proxy = entries.incapableProxy?.(name, self.service, source.peer)
-  if (proxy)
-    return { step: 'intentions', state: 'warning', from, next, text: `${text}, but is not enforced at ${self.service}, because ${proxy}` }
+  const incapable = (term: Term) => entries.incapableProxy?.({ name, target: self.service, peer: source.peer, term })
+  const next = advised`to see the terms: ${isthmus`share ${name}`}`
+  if (decision.allow) {
+    const own = new CalledName(sidecar.intentions.sources).ruleOf(source.peer, source.service)?.source
+    const isKept = !own || keepsJwt(rule.source!, own, calledNames.get(nameKey(name))?.editsRequests === true)
+    const refusing = isKept ? undefined : incapable('jwt')
+    if (refusing?.refusesCalls) {
+      const text = `${ruleOf(rule.source!)} requires a token, which cannot be checked at ${self.service}, because ${refusing.text}`
+      return { step: 'intentions', state: 'failed', code: 'token-needed', from, next, isNextForShare: true, text }
+    }
+    const quota = quotaText(rule.source!.limits)
+    const limit = quota && !incapable('quota') ? `, limited to ${quota} per instance` : ''
+    return { step: 'intentions', state: 'ok', from, text: `${ruleOf(rule.source!)} lets it go on to ${self.service}${limit}` }
+  }
+  const text = `${ruleOf(rule.source!)} ${decision.unproven ? 'requires a valid token' : 'does not allow it'}`
+  const proxy = incapable(decision.unproven ? 'jwt' : rule.requests === 'some' ? 'paths' : 'end')
+  if (proxy && !proxy.refusesCalls)
+    return { step: 'intentions', state: 'warning', from, next, text: `${text}, but is not enforced at ${self.service}, because ${proxy.text}` }
   return {
     step: 'intentions',
     state: 'failed',

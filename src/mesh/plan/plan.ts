@@ -141,7 +141,7 @@ export interface SidecarPlan {
   authorizer: Authorizer
   /** The sources that the authorizer is compiled from. */
   intentions: Intentions['sources']
-  /** The intentions of the exported names that gateways pass through to this service, by lower-case name. */
+  /** The intentions of the exported names that are routed to this service, by lower-case name. */
   calledNames: ReadonlyMap<string, CalledName>
   /** True if the app speaks HTTP or gRPC, so that each request is authorized. Otherwise the connection is authorized as a whole. */
   l7: boolean
@@ -161,6 +161,8 @@ export interface SidecarPlan {
   mayBePod(address: string, port: number): boolean
   /** Providers that the intentions refer to, by name. */
   jwtProviders: ReadonlyMap<string, JwtProviderResource>
+  /** `jwtProviders` and the providers of `calledNames`. */
+  allJwtProviders: ReadonlyMap<string, JwtProviderResource>
   /** Listeners of an ingress or API gateway, which calls services like a sidecar but has no app. Empty for other proxies. */
   listeners: readonly EdgeListener[]
   /** The services that a terminating gateway links, by name. Empty for other proxies. */
@@ -327,12 +329,14 @@ class Compiler {
     const previous = this.#previous as SidecarPlan | undefined
     const before = previous && { self: previous.self, roots: this.#previousRoots!, inbound: previous.inboundRoots }
     const inboundRoots = inboundRootsOf(self, this.#roots, before)
+    const calledNames = this.#calledNames()
+    const jwtProviders = new Map(allOf(this.#others, 'jwt-provider').map(({ name, value }) => [name, value]))
     return {
       kind: 'sidecar',
       revision,
       self,
       ...this.#authorizer(inboundRoots),
-      calledNames: this.#calledNames(),
+      calledNames,
       l7: isHttpLike(self.protocol),
       roots: this.#roots.accepted,
       inboundRoots,
@@ -343,7 +347,8 @@ class Compiler {
         const { addresses, podRanges = [] } = valueOf(this.#resources, 'captured', self.service)?.value ?? {}
         return { captured: new Set(addresses), mayBePod: compilePodRanges(podRanges) }
       }),
-      jwtProviders: new Map(allOf(this.#others, 'jwt-provider').map(({ name, value }) => [name, value])),
+      jwtProviders,
+      allJwtProviders: new Map([...calledNames.values(), { jwtProviders }].flatMap(each => [...each.jwtProviders])),
       listeners: allOf(this.#others, 'listener').map(({ value }) => value),
       linked: this.#linked(),
       problems: this.#problems,
@@ -442,7 +447,7 @@ class Compiler {
     const changed = this.#changedNames('intentions').flatMap(name => (name.startsWith(prefix) ? name.slice(prefix.length) : []))
     return patched(this.#previous?.calledNames, changed, name => {
       const found = valueOf(this.#resources, 'intentions', names.called(name))
-      return found && new CalledName(found.value.sources)
+      return found && new CalledName(found.value.sources, found.value)
     })
   }
 

@@ -222,8 +222,14 @@ export const Intentions = z.object({
       jwt: JwtRequirement.optional(),
       /** Audit mode: denied requests are counted, logged and allowed. */
       audit: z.boolean().optional(),
+      /** Only for a called name: the fields above with their JWT requirements. */
+      withJwt: z.object({ jwt: JwtRequirement.optional(), permissions: IntentionSource.shape.permissions }).optional(),
     }),
   ),
+  /** Only for a called name, at its targets: the providers of its JWT requirements, by name. */
+  jwtProviders: z.record(z.string(), JwtProviderResource).optional(),
+  /** Only for a called name: true if one of its routes changes the path or the headers. */
+  editsRequests: z.boolean().optional(),
 })
 export type Intentions = z.infer<typeof Intentions>
 

@@ -11,10 +11,13 @@ export interface SidecarBinding {
   identity: ProxyIdentity
   /** Verifies tokens of callers. Undefined if the plan has no token providers. */
   tokens: JwtVerifier | undefined
+  /** Replaces `tokens` where a called name requires a JWT. A verifier edits requests, so other callers must not meet that name's providers. */
+  calledTokens: JwtVerifier | undefined
 }
 
 /** `keys` are the loaded keys of the jwt-providers that have a `keySource`. Without them, the tokens of these providers are refused. */
 export function bindSidecar(plan: SidecarPlan, identity: ProxyIdentity, keys?: ReadonlyMap<string, LoadedKeys>): SidecarBinding {
   const tokens = plan.jwtProviders.size > 0 ? new JwtVerifier(plan.jwtProviders, keys) : undefined
-  return { plan, identity, tokens }
+  const calledTokens = plan.allJwtProviders.size > plan.jwtProviders.size ? new JwtVerifier(plan.allJwtProviders, keys) : tokens
+  return { plan, identity, tokens, calledTokens }
 }

@@ -44,7 +44,7 @@ export class ExpiringIntentions {
       if (own.every(endMs => endMs > nowMs && hostLeadMs === 0)) continue
       const sources = resource.value.sources.map(each => (expiryMsOf(each) > nowMs ? byHostClock(each, hostLeadMs) : denial(each)))
       const version = `${resource.version} ${sources.filter(each => each.expiresAt).length} ${hostLeadMs}`
-      changed.set(key, { ...resource, version, value: { sources } })
+      changed.set(key, { ...resource, version, value: { ...resource.value, sources } })
     }
     if (ends.length === 0) return received
     const lastMs = ends.reduce((last, each) => (each <= nowMs ? Math.max(last, each) : last), -Infinity)
@@ -83,6 +83,7 @@ function denial(source: Source): Source {
     expiredAt: source.expiresAt,
     action: 'deny',
     permissions: undefined,
+    withJwt: undefined,
     audit: undefined,
     expiresAt: undefined,
   }

@@ -7,7 +7,10 @@
 import { randomUUID } from 'node:crypto'
 import { setTimeout as delay } from 'node:timers/promises'
 import { refusalFields } from '../../mesh/failures/refusal-header.ts'
-import { forwardedUri, isOwnGateway, toldOf, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'
+import { forwardedUri, isOwnGateway, toldOf, type CallerRule, type Decision, type Principal } from '../../mesh/authorization/authorize.ts'
+import { calledHeader, parseCalledHeader, type CalledAs } from '../../mesh/authorization/called-header.ts'
+import { needsJwt } from '../../mesh/authorization/called-name.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import { partnerHeader } from '../../mesh/config/header-names.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { denyHeader } from '../telemetry/caller.ts'
@@ -15,9 +18,10 @@ import type { SidecarBinding } from '../control/binding.ts'
 import { denied, type Refused } from '../http1/request-handler.ts'
 import type { DecisionLabel } from '../telemetry/metrics.ts'
 import type { PeerIdentity } from '../identity/peer-identity.ts'
-import type { Carried } from '../../wire/jwt/jwt-verifier.ts'
+import type { Carried, JwtVerifier } from '../../wire/jwt/jwt-verifier.ts'
 import { callerHeader, withoutCertificates, xfccElement, xfccHeader, xfccOf } from '../identity/xfcc.ts'
 import type { RequestRecord } from '../telemetry/request-record.ts'
+import { unknownTerms, type CalledTerms } from './called-terms.ts'
 import type { DrainingCallers } from './draining-callers.ts'
 import { asSent } from './outside-service.ts'
 import type { EditableRequest } from '../../mesh/match/header-edit.ts'
@@ -26,8 +30,9 @@ import { guestDenial } from './guest-denial.ts'
 
 export interface InboundAuthorizerOptions {
   tlsPeer: PeerIdentity
-  /** Set if a peer has called another name than this service's. Returns the decision of that name's intentions if they refuse. */
-  calledName?: ((request: HttpFacts | undefined) => Decision | undefined) | undefined
+  /** Set if the TLS server name of a peer's connection is that of another service. */
+  called?: CalledAs | undefined
+  calledTerms?: CalledTerms
   binding: () => SidecarBinding
   former?: Pick<DrainingCallers, 'forNewRequests' | 'forOpenRequests'>
   /** True if the proxy runs in the process of its app. */
@@ -42,6 +47,10 @@ export interface RequestAuthorization {
   xfcc: string | undefined
   /** Set if the request is allowed, and the current plan knows its caller. */
   caller?: Principal | undefined
+  /** Set if a partner has called another name than this service's. */
+  called?: CalledAs | undefined
+  /** The intention of that name for the caller, if it has one. */
+  calledRule?: CallerRule | undefined
   /** JWTs that the request carried. Undefined if the plan has no jwt-provider. */
   tokens: Carried | undefined
   /** Metric label of the decision; `none` until the request was authorized. */
@@ -57,7 +66,7 @@ export const malformedPath: Refused = {
   reason: 'malformed-path',
   headers: refusalFields({ reason: 'malformed-path' }),
 }
-/** A gateway may apply a new route before its target knows the calling peer. Such requests wait for `limitMs`, at most once in `everyMs`. */
+/** A gateway may apply a new route before its target knows the calling peer or the called name. Such requests wait for `limitMs`, at most once in `everyMs`. */
 export const planWait = { limitMs: 1000, pollMs: 50, everyMs: 10_000 }
 const refusals = new WeakMap<Decision, Refused>()
 
@@ -115,6 +124,7 @@ export class InboundAuthorizer {
   /** The last XFCC from a gateway, and the value that the app gets for it. Joining the two again would copy kilobytes for each request. */
   #forwarded: { xfcc: string; toApp: string } | undefined
   #awaitsPlanSinceMs = -Infinity
+  readonly #ownTokens = () => this.#options.binding().tokens
 
   constructor(options: InboundAuthorizerOptions) {
     this.#options = options
@@ -122,17 +132,20 @@ export class InboundAuthorizer {
 
   /** Authorizes a request and edits its head for the app. Records in `request` what the decision was based on. Returns the refusal, if any. */
   authorize(head: ReceivedRequest, request: RequestAuthorization): Refused | undefined {
-    const { tlsPeer, countDecision, binding } = this.#options
-    const { plan, identity, tokens } = binding()
+    const { tlsPeer, countDecision, binding, calledTerms } = this.#options
+    const { plan, identity } = binding()
     // The chain was verified when the connection began, and may have expired since.
     const principal = Date.now() < tlsPeer.validUntilMs ? plan.authorizer.identify(tlsPeer.uri) : undefined
     request.xfcc = principal !== undefined && isOwnGateway(principal) ? receivedXfcc(head) : undefined
     head.remove(xfccHeader)
     const abnormal = normalizeInbound(plan.self.requestNormalization, head, newRequestId)
     request.head = head
-    request.tokens = tokens?.read(head, () => binding().tokens)
-    const decision = this.#decide(principal, request, 'forNewRequests')
-    const reopenAfter = decision.allow ? undefined : this.#pendingUpdate(decision, request)
+    const called = (request.called = request.xfcc === undefined ? this.#options.called : this.#calledAtGateway(head))
+    request.calledRule = called && calledTerms?.ruleOf(called, this.#partnerOf(request))
+    const tokens = this.#readTokens(head, request)
+    const lacksTerms = called !== undefined && calledTerms?.bindingOf(called.name) === undefined
+    const decision = lacksTerms && called.duty === 'jwt' ? unknownTerms : this.#decide(principal, request, 'forNewRequests')
+    const reopenAfter = lacksTerms ? this.#nextPlan() : decision.allow ? undefined : this.#pendingUpdate(decision, request)
     if (reopenAfter !== undefined) return { ...denied, reopenAfter }
     request.decision = countDecision(decision, request.xfcc)
     if (abnormal !== undefined) {
@@ -187,6 +200,32 @@ export class InboundAuthorizer {
     return guestDenial(decision, request.xfcc, authorizer) ?? refusalOf(decision)
   }
 
+  /** Reads and removes the header in which a mesh gateway names what the partner has called. */
+  #calledAtGateway(head: ReceivedRequest): CalledAs | undefined {
+    const value = head.get(calledHeader)
+    if (value === undefined) return undefined
+    head.remove(calledHeader)
+    const called = parseCalledHeader(value)
+    return called && !isSameName(called.name, this.#options.binding().plan.self.service) ? called : undefined
+  }
+
+  /** Sets the request's `tokens`, and returns the verifier that has read them. */
+  #readTokens(head: ReceivedRequest, request: RequestAuthorization): JwtVerifier | undefined {
+    const { binding, calledTerms } = this.#options
+    const name = needsJwt(request.calledRule?.source) ? request.called!.name : undefined
+    const current = name === undefined ? this.#ownTokens : () => (calledTerms!.bindingOf(name) ?? binding()).calledTokens
+    const verifier = current()
+    request.tokens = verifier?.read(head, current)
+    return verifier
+  }
+
+  /** Identifies the original caller, also if its route has just been removed. */
+  #partnerOf({ xfcc }: RequestAuthorization): Principal | undefined {
+    const { binding, former, tlsPeer } = this.#options
+    const uri = xfcc === undefined ? tlsPeer.uri : (forwardedUri(xfcc) ?? '')
+    return binding().plan.authorizer.identify(uri) ?? former?.forOpenRequests?.identify(uri)
+  }
+
   #forApp(xfcc: string): string {
     return this.#omitsCerts ? withoutCertificates(xfcc) : xfcc
   }
@@ -198,7 +237,10 @@ export class InboundAuthorizer {
   }
 
   #pendingUpdate({ reason }: Decision, { xfcc, tokens }: RequestAuthorization): Promise<void> | undefined {
-    if (reason !== 'identity' || xfcc === undefined) return tokens?.keyFetch
+    return reason === 'identity' && xfcc !== undefined ? this.#nextPlan() : tokens?.keyFetch
+  }
+
+  #nextPlan(): Promise<void> | undefined {
     const nowMs = performance.now()
     if (nowMs - this.#awaitsPlanSinceMs > planWait.everyMs) this.#awaitsPlanSinceMs = nowMs
     return nowMs - this.#awaitsPlanSinceMs < planWait.limitMs ? delay(planWait.pollMs) : undefined
@@ -207,7 +249,7 @@ export class InboundAuthorizer {
   #decide(principal: Principal | undefined, request: RequestAuthorization, stage: 'forNewRequests' | 'forOpenRequests'): Decision {
     const { binding, tlsPeer } = this.#options
     const { authorizer } = binding().plan
-    const { xfcc, head, tokens, record } = request
+    const { xfcc, head, tokens, record, called } = request
     let decision = principal
       ? authorizer.authorizeForwarded(principal, xfcc, head, tokens)
       : Date.now() < tlsPeer.validUntilMs
@@ -218,7 +260,8 @@ export class InboundAuthorizer {
       const known = former?.identify(tlsPeer.uri)
       if (known) decision = former!.authorizeForwarded(known, xfcc, head, tokens)
     }
-    if (decision.allow) decision = this.#options.calledName?.(head) ?? decision
+    if (decision.allow && called !== undefined)
+      decision = this.#options.calledTerms?.refusal(called, this.#partnerOf(request), head, tokens) ?? decision
     if (record !== undefined) {
       record.decision = decision
       record.xfcc = xfcc

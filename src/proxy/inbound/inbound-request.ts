@@ -3,7 +3,8 @@
  * connection reuses one object for all its requests, and HTTP/2 has one for each.
  */
 import { restoreCookieDomains, type CookieHead } from '../../mesh/match/cookie-rewrite.ts'
-import type { Principal } from '../../mesh/authorization/authorize.ts'
+import type { CallerRule, Principal } from '../../mesh/authorization/authorize.ts'
+import type { CalledAs } from '../../mesh/authorization/called-header.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Carried } from '../../wire/jwt/jwt-verifier.ts'
@@ -57,6 +58,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   head = noHead
   xfcc: string | undefined
   caller: Principal | undefined
+  called: CalledAs | undefined
+  calledRule: CallerRule | undefined
   tokens: Carried | undefined
   decision: DecisionLabel | 'none' = 'none'
   private rewritten: { host: string; asked: string } | undefined
@@ -111,7 +114,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   }
 
   private enterQuotas(head: HttpFacts): Refused | undefined {
-    const entered = this.caller && this.options.quotas.enter(this.caller, head)
+    const entered = this.caller && this.options.quotas.enter(this.caller, head, this.calledRule)
     if (entered?.ok === false) return entered
     this.admitted = entered
     return undefined

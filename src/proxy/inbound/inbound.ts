@@ -27,9 +27,11 @@ import { isthmusHttp2 } from '../http2/alpn.ts'
 import type { AppAddress } from './app-address.ts'
 import { AppDialer, type DialApp } from './app-dialer.ts'
 import { appHttp2Pool, appPool, type AppHttp2Pool, type AppPool } from './app-pools.ts'
+import { CalledTerms } from './called-terms.ts'
+import type { CalledAs } from '../../mesh/authorization/called-header.ts'
 import type { CallerObserver } from './caller-observer.ts'
 import { InboundHttp1, inboundHttp2 } from './inbound-http.ts'
-import { expiredCaller, InboundAuthorizer, unknownCaller, type InboundAuthorizerOptions } from './inbound-authorizer.ts'
+import { expiredCaller, InboundAuthorizer, unknownCaller } from './inbound-authorizer.ts'
 import { callerOf } from '../telemetry/caller.ts'
 import { InboundMeter } from './inbound-meter.ts'
 import { serveInboundTcp } from './inbound-tcp.ts'
@@ -86,7 +88,7 @@ interface Link {
   meter: InboundMeter
   outside: OutsideService | undefined
   furtherPort: number | undefined
-  calledName: InboundAuthorizerOptions['calledName']
+  called: CalledAs | undefined
 }
 
 export interface InboundOptions extends EarliestTime {
@@ -142,6 +144,7 @@ export class Inbound {
   /** The plan and certificate that were applied last. */
   #binding: SidecarBinding | undefined
   readonly #former = new DrainingCallers(() => this.#review(() => true))
+  readonly #calledTerms = new CalledTerms()
   #appAddress = ''
   /** The raw sockets of callers that have chosen this pod by its address. */
   readonly #pinned = new Set<Socket>()
@@ -313,12 +316,10 @@ export class Inbound {
     }
   }
 
-  #calledName(socket: TLSSocket, tlsPeer: PeerIdentity): Link['calledName'] {
-    const { binding } = this.#options
-    const { service, trustDomain } = binding()!.plan.self
-    const [name, peer, { identity }] = [serviceOfSni(normalizedServerName(socket.servername), trustDomain), this.#peerOf(tlsPeer), tlsPeer]
-    if (name === undefined || isSameName(name, service) || identity?.kind !== 'service') return undefined
-    return request => binding()!.plan.calledNames.get(name)?.refusal(peer, identity.service, request)
+  #calledAs(socket: TLSSocket, tlsPeer: PeerIdentity): CalledAs | undefined {
+    const { service, trustDomain } = this.#options.binding()!.plan.self
+    const name = serviceOfSni(normalizedServerName(socket.servername), trustDomain)
+    return name === undefined || isSameName(name, service) || this.#peerOf(tlsPeer) === '' ? undefined : { name, duty: 'rules' }
   }
 
   #outsideOf(socket: TLSSocket): OutsideService | undefined {
@@ -331,8 +332,8 @@ export class Inbound {
     const plan = outside && (() => binding()!.plan)
     const connection = recorder.connection('inbound', '', socket, { peerUri: tlsPeer.uri, serverName: socket.servername, plan })
     const quotas = this.#quotas.gate(this.#capacity(protocol, outside), isMultiplexed(socket))
-    const calledName = this.#calledName(socket, tlsPeer)
-    const link = { ...to, quotas, connection, calledName, meter: new InboundMeter(metrics.callers, () => binding()!, tlsPeer.uri) }
+    const called = this.#calledAs(socket, tlsPeer)
+    const link = { ...to, quotas, connection, called, meter: new InboundMeter(metrics.callers, () => binding()!, tlsPeer.uri) }
     if (isHttp2(protocol)) return this.#serveHttp2(socket, tlsPeer, link)
     if (isHttpLike(protocol)) {
       if (socket.alpnProtocol !== muxProtocol) return this.#serveHttp1(socket, tlsPeer, link, false)
@@ -358,13 +359,13 @@ export class Inbound {
       authorize: isOpen => this.#authorizeTcp(tlsPeer, isOpen, link),
       countDecision: decision => this.#countDecision(decision, tlsPeer),
       allowed: this.#decisions.allow,
-      enterQuotas: () => this.#enterTcp(stream, tlsPeer, link.quotas),
+      enterQuotas: () => this.#enterTcp(stream, tlsPeer, link),
     })
   }
 
-  #enterTcp(stream: TLSSocket | MuxStream, { uri }: PeerIdentity, quotas: QuotaGate): Cause | undefined {
+  #enterTcp(stream: TLSSocket | MuxStream, { uri }: PeerIdentity, { quotas, called }: Link): Cause | undefined {
     const caller = this.#options.binding()!.plan.authorizer.identify(uri)
-    const entered = caller && quotas.enter(caller, undefined)
+    const entered = caller && quotas.enter(caller, undefined, called && this.#calledTerms.ruleOf(called, caller))
     if (entered?.ok) stream.once('close', () => quotas.leave(entered))
     if (entered?.ok !== false) return undefined
     this.#countRefusal('limit')
@@ -418,11 +419,12 @@ export class Inbound {
   }
 
   /** Options that the handlers of HTTP/1.1 and HTTP/2 have in common. */
-  #handlerOptions(tlsPeer: PeerIdentity, { calledName }: Link) {
+  #handlerOptions(tlsPeer: PeerIdentity, { called }: Link) {
     const binding = () => this.#options.binding()!
     const authorizer = new InboundAuthorizer({
       tlsPeer,
-      calledName,
+      called,
+      calledTerms: this.#calledTerms,
       binding,
       former: this.#former,
       isInApp: this.#options.dialApp !== undefined,
@@ -438,12 +440,13 @@ export class Inbound {
   }
 
   /** Authorizes a TCP connection, which has no requests. */
-  #authorizeTcp(tlsPeer: PeerIdentity, isOpen: boolean, { calledName }: Link): Decision {
+  #authorizeTcp(tlsPeer: PeerIdentity, isOpen: boolean, { called }: Link): Decision {
     if (Date.now() >= tlsPeer.validUntilMs) return expiredCaller
     const former = isOpen ? this.#former.forOpenRequests : this.#former.forNewRequests
     const authorizer = isForeignCaller(former, tlsPeer.uri) ? former! : this.#options.binding()!.plan.authorizer
     const principal: Principal | undefined = authorizer.identify(tlsPeer.uri)
-    const decision = principal ? (calledName?.(undefined) ?? authorizer.authorize(principal, undefined)) : unknownCaller
+    const refusal = called && this.#calledTerms.refusal(called, principal)
+    const decision = principal ? (refusal ?? authorizer.authorize(principal, undefined)) : unknownCaller
     this.#noteDecision(decision, tlsPeer)
     return decision
   }
@@ -485,6 +488,7 @@ export class Inbound {
     this.#tlsServer.setIdentity(binding.identity, sidecarTrust(binding.plan), binding.plan.self.incomingTls)
     const before = this.#binding
     this.#binding = binding
+    this.#calledTerms.update(binding)
     this.#quotas.update(binding.plan)
     const hadFormer = this.#former.forOpenRequests !== undefined
     this.#former.update(binding.plan)

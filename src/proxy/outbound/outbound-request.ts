@@ -118,6 +118,8 @@ export interface RouteGuard {
   /** Copies the request before its route edits it. Returns undefined if there is nothing to check. */
   capture(head: HttpFacts): HttpFacts | undefined
   refusal(sent: HttpFacts, targetService: string): Refused | undefined
+  /** Names the terms that the target must enforce. Call it after the route's own edits. */
+  tellTarget(sent: HttpFacts, head: EditableHead): void
 }
 
 /** Acquires a stream to an upstream for one attempt. `fresh`: the stream must not have carried a request before. */
@@ -202,6 +204,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     this.askedHost = host === undefined ? undefined : rewriteHost(head, host)
     if (route.requestHeaders !== undefined) applyHeaderEdit(route.requestHeaders, head, this.client.address)
     if (split?.requestHeaders !== undefined) applyHeaderEdit(split.requestHeaders, head, this.client.address)
+    if (this.sent !== undefined) this.client.guard!.tellTarget(this.sent, head)
     return undefined
   }
 

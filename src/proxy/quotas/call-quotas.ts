@@ -4,11 +4,12 @@
  */
 import { Socket } from 'node:net'
 import { refusalFields } from '../../mesh/failures/refusal-header.ts'
-import type { Principal } from '../../mesh/authorization/authorize.ts'
+import { ruleOf, type CallerRule, type Principal } from '../../mesh/authorization/authorize.ts'
 import type { HttpFacts } from '../../mesh/match/http-facts.ts'
 import { FairShare, reservedPart } from '../../mesh/balance/fair-share.ts'
 import { burstOf, quotaText } from '../../mesh/config/quotas.ts'
 import { compileServiceLimits, limitsOfCaller, type CallLimit } from '../../mesh/plan/call-limits.ts'
+import { nameKey } from '../../mesh/names/service-name.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import type { Refused } from '../http1/request-handler.ts'
 import type { MuxStream } from '../mux/stream.ts'
@@ -43,6 +44,8 @@ export interface Admitted {
   ok: true
   peer: string
   caller: Principal
+  /** The intention of the name that a partner has called, if the call was routed here from another service. */
+  called: CallerRule | undefined
   /** The limits that the calls count against. A new plan replaces them, so that a new limit also counts the calls in flight. */
   limits: readonly Counted[]
   active: number
@@ -50,7 +53,7 @@ export interface Admitted {
 
 /** Admits the calls of one connection. `leave` must be called for each admitted call when it ends. */
 export interface QuotaGate {
-  enter(caller: Principal, request: HttpFacts | undefined): Admitted | Refused
+  enter(caller: Principal, request: HttpFacts | undefined, called?: CallerRule): Admitted | Refused
   leave(admitted: Admitted): void
 }
 
@@ -66,7 +69,8 @@ export class CallQuotas {
   readonly #report: LimitReport
   #plan!: SidecarPlan
   #serviceLimit!: ReturnType<typeof compileServiceLimits>
-  #known = new WeakMap<Principal, Map<CallLimit | undefined, Admitted>>()
+  /** The entries of `#admitted`, by caller, by the limit of the service and by the intention of the called name. */
+  #known = new WeakMap<Principal, Map<CallLimit | undefined, Map<CallerRule | undefined, Admitted>>>()
   /** Contains at least the entries that have calls in flight. */
   #admitted: Admitted[] = []
   #sweepSize = minSweepSize
@@ -82,11 +86,16 @@ export class CallQuotas {
     this.#serviceLimit = compileServiceLimits(plan.self)
     this.#sweep()
     for (const admitted of this.#admitted) {
-      const limits = this.#limitsOf(admitted.caller, undefined)
+      const limits = this.#limitsOf(admitted.caller, undefined, this.#currentRule(admitted))
       for (const { concurrency } of limits) this.#quotaCounters.addActive(concurrency, admitted.active)
       for (const { concurrency } of admitted.limits) this.#quotaCounters.addActive(concurrency, -admitted.active)
       admitted.limits = limits
     }
+  }
+
+  #currentRule({ called, caller: { peer, identity } }: Admitted): CallerRule | undefined {
+    if (called === undefined || identity.kind !== 'service') return undefined
+    return this.#plan.calledNames.get(nameKey(called.source!.destination))?.ruleOf(peer, identity.service)
   }
 
   #sweep(): void {
@@ -151,13 +160,12 @@ export class CallQuotas {
    */
   gate(capacity: () => number, isStream: boolean): QuotaGate {
     return {
-      enter: (caller, request) => this.#enter(caller, request, capacity(), isStream),
+      enter: (caller, request, called) => this.#enter(this.#admittedFor(caller, this.#serviceLimit(request), called), capacity(), isStream),
       leave: admitted => this.#count(admitted, isStream, -1),
     }
   }
 
-  #enter(caller: Principal, request: HttpFacts | undefined, capacity: number, isStream: boolean): Admitted | Refused {
-    const admitted = this.#admittedFor(caller, this.#serviceLimit(request))
+  #enter(admitted: Admitted, capacity: number, isStream: boolean): Admitted | Refused {
     const { peer, limits } = admitted
     const quotaCounters = this.#quotaCounters
     const nowMs = limits.length > 0 ? performance.now() : 0
@@ -189,27 +197,34 @@ export class CallQuotas {
     for (const { concurrency } of limits) this.#quotaCounters.addActive(concurrency, count)
   }
 
-  #admittedFor(caller: Principal, ofService: CallLimit | undefined): Admitted {
+  #admittedFor(caller: Principal, ofService: CallLimit | undefined, called: CallerRule | undefined): Admitted {
     if (this.#admitted.length >= this.#sweepSize) this.#sweep()
     let known = this.#known.get(caller)
     if (known === undefined) this.#known.set(caller, (known = new Map()))
-    let admitted = known.get(ofService)
+    let byCalled = known.get(ofService)
+    if (byCalled === undefined) known.set(ofService, (byCalled = new Map()))
+    let admitted = byCalled.get(called)
     if (admitted !== undefined) return admitted
-    admitted = { ok: true, peer: caller.peer, caller, limits: this.#limitsOf(caller, ofService), active: 0 }
-    known.set(ofService, admitted)
+    admitted = { ok: true, peer: caller.peer, caller, called, limits: this.#limitsOf(caller, ofService, called), active: 0 }
+    byCalled.set(called, admitted)
     this.#admitted.push(admitted)
     return admitted
   }
 
-  #limitsOf(caller: Principal, ofService: CallLimit | undefined): Counted[] {
+  #limitsOf(caller: Principal, ofService: CallLimit | undefined, called: CallerRule | undefined): Counted[] {
     const { service, inboundPeers } = this.#plan.self
-    return [...limitsOfCaller(this.#plan, caller), ...(ofService ? [ofService] : [])].map(({ scope, name, quota }) => {
+    return [...limitsOfCalled(called), ...limitsOfCaller(this.#plan, caller), ...(ofService ? [ofService] : [])].map(({ scope, name, quota }) => {
       const quotaKey = (suffix: string, part: number) =>
         quotaKeyOf(`${service} ${name} ${suffix}`, (quota.requestsPerSecond ?? 0) * part, Math.ceil(burstOf(quota) * part))
       const reserve = scope === 'service' && inboundPeers.length > 0 ? quotaKey(`@${caller.peer}`, reservedPart(inboundPeers)) : undefined
       return { scope, quota, rate: quotaKey('', 1), concurrency: quotaKey('', 0), reserve, refusal: undefined }
     })
   }
+}
+
+function limitsOfCalled(called: CallerRule | undefined): CallLimit[] {
+  const source = called?.source
+  return source && quotaText(source.limits) ? [{ scope: 'caller', name: `Limits of the intention ${ruleOf(source)}`, quota: source.limits! }] : []
 }
 
 function overQuota(limit: Counted, waitMs: number): Refused {

@@ -174,7 +174,7 @@ export class Recorder {
     const { logger } = this.#options
     const { accessLogs, partition } = plan.self
     const settings = accessLogs && { ...accessLogs, partition }
-    const secrets = new Secrets(plan.kind === 'sidecar' ? plan.jwtProviders.values() : [])
+    const secrets = new Secrets(plan.kind === 'sidecar' ? plan.allJwtProviders.values() : [])
     if (!this.#changes('format', [settings, secrets.names])) return
     for (const note of settings ? formatNotes(settings) : []) logger.warn(note)
     this.#writeLines()

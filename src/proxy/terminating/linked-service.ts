@@ -111,7 +111,7 @@ export class LinkedService {
     const { self, roots } = linked.plan
     const isChanged = linked !== this.#plans?.linked
     this.#plans = { linked, gateway }
-    if (isChanged) this.#keys.update(linked.plan.jwtProviders)
+    if (isChanged) this.#keys.update(linked.plan.allJwtProviders)
     if (isChanged) this.#leaf.setIdentity(self.spiffeId, roots.get(self.trustDomain)?.pems ?? [])
     this.#bind()
   }

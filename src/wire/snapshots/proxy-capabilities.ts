@@ -16,7 +16,7 @@ export const appSettingsHeader = 'x-isthmus-app-settings'
 const withExposedChecks = ['exposed-checks', 'quotas', 'request-normalization'] as const
 const withAppSettings = ['app-settings', 'imported-hosts'] as const
 /** The agent that serves an Envoy handles these settings, if only by refusing them. An Envoy has no other capability. */
-const ofEnvoy = [...withExposedChecks, ...withAppSettings, 'host-source', 'partner-header'] as const
+const ofEnvoy = [...withExposedChecks, ...withAppSettings, 'host-source', 'partner-header', 'called-terms'] as const
 const declarable = [
   ...ofEnvoy,
   'called-names',

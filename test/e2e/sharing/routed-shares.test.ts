@@ -5,6 +5,7 @@ import { connect, createServer as createTcpServer, type AddressInfo } from 'node
 import { text } from 'node:stream/consumers'
 import t from 'tap'
 import { freePorts } from '../../support/free-ports.ts'
+import { loggedIn, loginProvider, requiresLogin } from '../../support/jwt-login.ts'
 import { domain, startGuestScene } from '../../support/scenes/guest-scene.ts'
 import { issue } from '../../support/partner-pki.ts'
 import { call, ClusterProcess, until } from '../../support/processes.ts'
@@ -80,6 +81,47 @@ for (const [kind, fields] of Object.entries(routings))
     await west.api('DELETE', `/v1/config/${kind}/api`)
   })
 
+await west.api('PUT', '/v1/config', loginProvider)
+const intend = (terms: object, JWT?: object) => {
+  const Sources = [...partners, other, 'other@acme'].map(each => each.split('@')).map(([Name, Peer]) => ({ Name, Peer, Limits: {}, ...terms }))
+  return write('service-intentions', 'api', { JWT, Sources })
+}
+/** Returns the statuses that the peer and the guest get. */
+async function statuses(path: string, headers = {}): Promise<string> {
+  const ofPeer = await fetch(`http://127.0.0.1:${apiPort}${path}`, { headers })
+  await ofPeer.arrayBuffer()
+  return `${ofPeer.status},${(await scene.call('api--acme', billing, { path, headers })).status}`
+}
+const routingsWithTerms = {
+  'service-router': { Routes: [{ Match: { HTTP: { PathPrefix: '/v1' } }, Destination: { Service: 'api_v2', PrefixRewrite: '/v2' } }] },
+  'service-splitter': { Splits: [{ Weight: 100, Service: 'api_v2' }] },
+  'service-resolver': routings['service-resolver'],
+}
+for (const [at, [kind, fields]] of Object.entries(routingsWithTerms).entries())
+  await t.test(`the JWT and the quota of a share hold across a ${kind}`, async t => {
+    await intend({ Action: 'allow' })
+    await share(['api_v2'], partners, { Replace: true })
+    await write(kind, 'api', fields)
+    await reach('api_v2')
+    await intend({ Action: 'allow' }, requiresLogin)
+    t.equal(await statuses('/v1'), '403,403', 'the entry requires a token')
+    t.equal(await statuses('/v1', { 'x-isthmus-called': 'api quota /v1' }), '403,403', 'a forged header changes nothing')
+    t.equal(await statuses('/v1', loggedIn), '200,200', 'the target verifies the token')
+    t.equal(await verdict('/v1'), 'deny', 'why agrees')
+
+    await intend({ Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/v1/admin' }, JWT: requiresLogin }, { Action: 'allow', HTTP: { PathPrefix: '/v1' } }] })
+    t.equal(await statuses('/v1/admin'), '403,403', 'a permission requires a token for the path as it was sent')
+    t.equal(await statuses('/v1/admin', loggedIn), '200,200', 'that path passes with the token')
+    t.equal(await statuses('/v1/open'), '200,200', 'other paths need none')
+
+    // Each rate has counters of its own.
+    await intend({ Action: 'allow', Limits: { RequestsPerSecond: 0.001 * (at + 1), RequestsMaxBurst: 1 } })
+    t.strictSame([await statuses('/v1'), await statuses('/v1')], ['200,200', '429,429'], 'each partner has its quota')
+    await intend({ Action: 'allow' })
+    await west.api('DELETE', `/v1/config/${kind}/api`)
+    await unshare('api_v2', partners)
+  })
+
 await t.test('a tcp alias works with an intention at its target alone, until it is unshared', async t => {
   await write('service-resolver', 'alias', { Redirect: { Service: 'db' } })
   await share(['alias'], [other])
@@ -93,6 +135,12 @@ await t.test('a tcp alias works with an intention at its target alone, until it 
   t.equal(await exchange(aliasPort, 'x').catch(() => ''), '', 'a new connection gets nothing')
 })
 
+await t.test('the quota of a tcp alias counts the connections to its target', async t => {
+  await scene.must(`share alias --with ${web} --rate 1/h`)
+  await until('the alias works', async () => (await exchange(aliasPort, 'x')) === 'x')
+  t.equal(await exchange(aliasPort, 'x').catch(() => ''), '', 'the second connection gets nothing')
+})
+
 await t.test('partners fail over to a target that is shared with them, and back', async t => {
   const [{ ServiceID }] = (await west.api('GET', '/v1/catalog/service/api')).json as [{ ServiceID: string }]
   const maintain = (isOn: boolean) => west.api('PUT', `/v1/agent/service/maintenance/${ServiceID}?enable=${isOn}`)
@@ -104,6 +152,9 @@ await t.test('partners fail over to a target that is shared with them, and back'
   await reach('503')
   await share(['api_v2'], partners)
   await reach('api_v2')
+  await intend({ Action: 'allow' }, requiresLogin)
+  t.strictSame([await statuses('/v1'), await statuses('/v1', loggedIn)], ['403,403', '200,200'], 'the JWT of api applies')
+  await intend({ Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/v1' } }] })
   t.equal(await answers('/admin'), '403,403', 'the paths of api apply')
   t.strictSame([await verdict('/v1'), await verdict('/admin')], ['allow', 'deny'], 'why agrees')
   t.has(

@@ -2,7 +2,7 @@
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { providersOf } from '../../../mesh/config/intention-entry.ts'
-import { hasConsumer, passthroughTargets } from '../../../mesh/routing/exported.ts'
+import { hasConsumer } from '../../../mesh/routing/exported.ts'
 import type { ConcernedProxies } from '../../../wire/cluster/server-link.ts'
 import type { CommittedChange } from '../../state/lib/actor.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
@@ -26,11 +26,11 @@ export function hasProxies({ services, meshGateways }: Concerned): boolean {
   return services.length > 0 || meshGateways
 }
 
-/** The intentions of a routed name are also applied by gateways, and by the sidecars that its connections are passed through to. */
+/** The intentions of a routed name are also applied by gateways, and by the sidecars of its targets. */
 export function proxiesOfName(name: string, view: SharingView): Concerned {
-  const isRouted = view.access.otherTargets(name).length > 0 && isExported(name, view)
-  const targets = isRouted ? passthroughTargets(view.access.entries.chain!(name)!).map(each => each.service) : []
-  return { services: [name, ...targets], meshGateways: isRouted }
+  const others = view.access.otherTargets(name)
+  const isRouted = others.length > 0 && isExported(name, view)
+  return { services: [name, ...(isRouted ? others : [])], meshGateways: isRouted }
 }
 
 /** Covers every kind of change. For intentions, exports and imports, it does not examine which of their items have changed. */
@@ -56,7 +56,8 @@ export function proxiesOfSettings(change: CommittedChange, view: SharingView): C
     }
     case 'jwt-provider': {
       const users = tables.configEntries('service-intentions').value.filter(each => providersOf(each).includes(entry.name))
-      return { services: [...users, ...tables.configEntries('api-gateway').value].map(each => each.name), meshGateways: false }
+      const services = users.flatMap(each => proxiesOfName(each.name, view).services)
+      return { services: [...services, ...tables.configEntries('api-gateway').value.map(each => each.name)], meshGateways: false }
     }
     case 'terminating-gateway':
       return before ? { services: [entry.name], meshGateways: false } : noProxies

@@ -1,6 +1,8 @@
 /** The effective access of partners in one partition, as one reader may see it. A view does not follow later changes of config entries. */
 import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
+import { routesOf } from '../../../mesh/access/partner-routes.ts'
 import type { NoteContext } from '../../../mesh/access/route-notes.ts'
+import type { IncapableProxy, Term } from '../../../mesh/authorization/called-name.ts'
 import { isExportedToPeer, terminatesTls, hasConsumer } from '../../../mesh/routing/exported.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import type { ProxyStream, ConcernedProxies } from '../../../wire/cluster/server-link.ts'
@@ -32,23 +34,50 @@ export function sharingView(
   const partition = tables.partitionName
   const access = new PartnerAccess(routedEntries(get, { partition, datacenter }))
   const exports = get('exported-services', partition)
-  const incapable = proxies.filter(each => !each.capabilities?.includes('called-names'))
-  const incapableProxy = (name: string, target: string, peer: string) => {
+  const incapable = proxies.filter(each => each.isEnvoy || isEarlier(each))
+  const incapableProxy: IncapableProxy = ({ name, target, peer, term }) => {
+    if (incapable.length === 0) return undefined
+    const chain = access.entries.chain!(name)!
     const isGuest = tables.peering(peer).value?.guest !== undefined
-    const terminates = (gateway: CheckServiceNode) => isGuest || terminatesTls(access.entries.chain!(name)!, gateway.service.proxy.config)
+    const terminates = (gateway: CheckServiceNode) => isGuest || terminatesTls(chain, gateway.service.proxy.config)
+    const streamsOf = (instances: readonly CheckServiceNode[]) =>
+      incapable.filter(({ node, proxyId }) => instances.some(each => each.node.node === node && each.service.id === proxyId))
     const gateways = tables.gateways().value
-    const instances = [...gateways.filter(terminates), ...(gateways.every(terminates) ? [] : tables.connectInstances(target).value)]
-    const found = incapable.find(({ node, proxyId }) => instances.some(each => each.node.node === node && each.service.id === proxyId))
-    const proxy = found?.kind === 'mesh-gateway' ? 'a mesh gateway' : 'a sidecar there'
-    return found && `${proxy} ${found.isEnvoy ? 'is an Envoy' : 'or its agent runs an earlier release'}`
+    // An Envoy gateway serves no guests.
+    const terminating = streamsOf(gateways.filter(terminates)).filter(each => !isGuest || !each.isEnvoy)
+    const sidecars = streamsOf(tables.connectInstances(target).value)
+    const editsRequests = routesOf(name, chain).some(each => each.editsRequests)
+    return failingProxy(term, { terminating, sidecars, isPassedThrough: !gateways.every(terminates), editsRequests })
   }
   return { tables, access, mayRead, incapableProxy, isExported: (service, peer) => isExportedToPeer(exports, service, peer) }
 }
 
+const isEarlier = ({ capabilities }: ProxyStream) => !capabilities?.includes('called-terms')
+
+/** The proxies on a route that are Envoys or run an earlier release. */
+interface RouteProxies {
+  terminating: readonly ProxyStream[]
+  sidecars: readonly ProxyStream[]
+  /** True if some gateway does not terminate TLS. */
+  isPassedThrough: boolean
+  editsRequests: boolean
+}
+
+function failingProxy(term: Term, { terminating, sidecars, isPassedThrough, editsRequests }: RouteProxies): ReturnType<IncapableProxy> {
+  const lacks = (proxy: ProxyStream) => isEarlier(proxy) && (term === 'jwt' || term === 'quota' || !proxy.capabilities?.includes('called-names'))
+  const earlier = (proxy: string) => ({ text: `${proxy} or its agent runs an earlier release`, refusesCalls: false })
+  const isLeftToTarget = term === 'jwt' || term === 'quota' || isPassedThrough
+  const hasEnvoyGateway = terminating.some(each => each.isEnvoy)
+  if (terminating.some(lacks)) return earlier('a mesh gateway')
+  if ((isLeftToTarget && sidecars.some(lacks)) || (hasEnvoyGateway && sidecars.some(isEarlier))) return earlier('a sidecar there')
+  const isBeyondEnvoy = term === 'jwt' || term === 'quota' || (term === 'paths' && hasEnvoyGateway && editsRequests)
+  return isBeyondEnvoy && sidecars.length > 0 ? { text: 'a sidecar there is an Envoy', refusesCalls: term === 'jwt' } : undefined
+}
+
 /** Selects the proxies that apply the shares of these names across routes. Undefined if there are no such routes. */
-export function proxiesOfRoutes(source: SharingSource, names: readonly string[]): ConcernedProxies | undefined {
-  const { tables, access } = sharingView(source)
-  const exports = tables.configEntry('exported-services', tables.partitionName).value
+export function proxiesOfRoutes(source: SharingSource, names: readonly string[], get = storedEntries(source.tables)): ConcernedProxies | undefined {
+  const { tables, access } = sharingView(source, get)
+  const exports = get('exported-services', tables.partitionName)
   const targets = names.filter(name => hasConsumer(exports, name, () => true)).flatMap(name => access.otherTargets(name))
   if (targets.length === 0) return undefined
   const services = [...new Set([...targets, ...tables.configEntries('terminating-gateway').value.map(each => each.name)])]

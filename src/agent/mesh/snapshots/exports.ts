@@ -11,7 +11,7 @@ import {
   neverExported,
   readsRequests,
   type NamesByConsumer,
-  passthroughTargets,
+  withinCluster,
 } from '../../../mesh/routing/exported.ts'
 import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
 import { chainNames, namesLeadingTo, passedThrough, readChain } from '../../state/catalog/entries/chains.ts'
@@ -20,7 +20,9 @@ import { versionOf, type SnapshotBuilder, type SnapshotContext } from './snapsho
 import { compileSources } from '../../../mesh/authorization/intention-sources.ts'
 import { names as resourceNames, type Self } from '../../../mesh/snapshot/snapshot.ts'
 import { activeFailovers } from './passthrough.ts'
-import { calledSources } from '../../../mesh/authorization/called-name.ts'
+import { calledSources, providersOfCalled } from '../../../mesh/authorization/called-name.ts'
+import { routesOf } from '../../../mesh/access/partner-routes.ts'
+import { providerResource } from '../../../mesh/config/jwt-provider.ts'
 
 /** Peerings to which the service is exported, sorted. Consumers without a peering are ignored. */
 export function consumersOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): string[] {
@@ -78,22 +80,30 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
   return peers.sort()
 }
 
-/** Adds the intentions of an exported name that also apply to its calls to other services. */
+/** Adds the intentions of an exported name that also apply to its calls to other services, for a mesh gateway. */
 export function addCalledName(name: string, builder: SnapshotBuilder, { tables }: SnapshotContext): void {
   builder.add('intentions', resourceNames.called(name), {
     sources: calledSources(builder.read(tables.configEntry('service-intentions', name))),
   })
 }
 
-/** Calls `addCalledName` for each other exported name whose connections a gateway may pass through to the service. */
-export function addNamesPassedTo(service: string, builder: SnapshotBuilder, context: SnapshotContext): void {
-  const { tables, datacenter, ca } = context
+/** Adds the intentions of each other exported name that is routed or fails over to the service, with the providers of their JWTs. */
+export function addNamesPassedTo(service: string, builder: SnapshotBuilder, { tables, datacenter, ca }: SnapshotContext): void {
   const exports = builder.read(tables.configEntry('exported-services', tables.partitionName))
   for (const name of exports ? builder.read(namesLeadingTo(tables, service)) : []) {
     if (isSameName(name, service) || !hasConsumer(exports, name, () => true)) continue
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain }))
-    if (compiled.ok && passthroughTargets(compiled.chain).some(each => isSameName(each.service, service)))
-      addCalledName(name, builder, context)
+    if (!compiled.ok || !Object.values(withinCluster(compiled.chain).targets).some(each => isSameName(each.service, service))) continue
+    const sources = calledSources(builder.read(tables.configEntry('service-intentions', name)))
+    const providers = providersOfCalled(sources).flatMap(provider => {
+      const entry = builder.read(tables.configEntry('jwt-provider', provider))
+      return entry ? [[provider, providerResource(entry)] as const] : []
+    })
+    builder.add('intentions', resourceNames.called(name), {
+      sources,
+      ...(providers.length > 0 && { jwtProviders: Object.fromEntries(providers) }),
+      ...(routesOf(name, compiled.chain).some(each => each.editsRequests) && { editsRequests: true }),
+    })
   }
 }
 

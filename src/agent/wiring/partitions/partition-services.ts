@@ -25,6 +25,8 @@ import type { Store } from '../../state/store/store.ts'
 import { leftNodes } from '../../operations/diagnostics/left-sidecars.ts'
 import { Traffic, type TrafficOptions } from '../../operations/diagnostics/traffic.ts'
 import { RestrictionReview } from '../../mesh/traffic/open-restrictions.ts'
+import { demandKeptTerms } from '../../mesh/sharing/route-review.ts'
+import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import { ShareExpiry } from '../../mesh/sharing/share-expiry.ts'
 
 interface PartitionServicesOptions {
@@ -110,7 +112,10 @@ export function partitionServices(config: AgentConfig, options: PartitionService
       clock,
     })
     closing.keep(traffic.reports)
-    review.parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
+    const parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
+    review.parts = parts
+    configEntries.reviewRoutes = written =>
+      demandKeptTerms(written, { tables, datacenter }, async concerned => (await proxyStreams(parts, concerned)).streams)
     return traffic
   }
   return { snapshots, names, catalogDuties, peeringDuties, openTraffic }

@@ -6,6 +6,7 @@ import { changeView } from '../../../../src/agent/state/catalog/entries/change-v
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../../src/agent/mesh/sharing/effects.ts'
 import { stillPassing, unshareServices } from '../../../../src/agent/mesh/sharing/unshare.ts'
 import { inheritanceNotes, shareNotes } from '../../../../src/agent/mesh/sharing/share-notes.ts'
+import { demandKeptTerms } from '../../../../src/agent/mesh/sharing/route-review.ts'
 import { callerOf } from '../../../../src/agent/mesh/sharing/share-request.ts'
 import { shareRows } from '../../../../src/agent/mesh/sharing/share-rows.ts'
 import { type SharingSource, sharingView } from '../../../../src/agent/mesh/sharing/sharing-view.ts'
@@ -25,6 +26,7 @@ async function open(t: Test) {
   return {
     world,
     source,
+    configEntries,
     revocation,
     passes: (text: string) => decide()[calls.findIndex(each => each.text === text)]!.some(each => each.passes),
     row: (service: string, caller: string) =>
@@ -145,16 +147,39 @@ t.test('a report says when it is incomplete', async t => {
   t.match(await write('service-router', 'api', { routes: [] }), /incomplete: there are too many/, 'the limit')
 })
 
-t.test('terms that cannot be enforced across a route are reported', async t => {
+const streamOf = (proxyId: string, isEnvoy: boolean, capabilities: string[]) => ({ node: 'n1', proxyId, isEnvoy, capabilities }) as ProxyStream
+
+t.test('a write is refused only if it opens a route on which a proxy loses a term', async t => {
+  const { share, unshare, write, source, configEntries } = await open(t)
+  let streams = [streamOf('stock-sidecar-proxy', true, ['called-terms'])]
+  configEntries.reviewRoutes = written => demandKeptTerms(written, source, async () => streams)
+  const [route, lost] = [toStock({ pathPrefix: '/' }), /nothing was changed; otherwise the quota for web@east at api is not enforced/]
+  await share('api', 'web@east', quota)
+  await share('stock', 'web@east')
+  await t.rejects(write('service-router', 'api', route), lost, 'the route to an Envoy')
+  await share('stock', 'web@east', quota)
+  await t.resolves(write('service-router', 'api', route), 'the same route after the advised step')
+  await t.rejects(share('stock', 'web@east', { replace: true }), lost, 'a looser target')
+  await t.resolves(share('api', 'web@east', { limits: { requestsPerSecond: 0.001 } }), 'a lower quota of the called name')
+  await t.resolves(share('stock', 'web@east', { paths: ['/v1'] }), 'a stricter target')
+  await t.resolves(unshare('stock', 'web@east'), 'a revocation')
+  await t.rejects(share('stock', 'web@east', { replace: true }), lost, 'the share that opens the stored route')
+  streams = [streamOf('gateway', false, ['called-names'])]
+  await t.rejects(share('stock', 'web@east', { replace: true }), /a mesh gateway or its agent runs an earlier release/, 'an older gateway')
+  streams = [streamOf('gateway', true, ['called-terms'])]
+  await t.resolves(share('stock', 'web@east', { replace: true }), 'an Envoy gateway, which leaves the quota to the target')
+})
+
+t.test('terms that cannot be enforced across a stored route are reported', async t => {
   const { share, unshare, write, source, row, revocation } = await open(t)
   await share('api', 'web@east', { paths: ['/v1'], ...quota })
   await share('stock', '*@east')
-  source.proxies = [{ node: 'n1', proxyId: 'gateway', kind: 'mesh-gateway', isEnvoy: true } as ProxyStream]
+  source.proxies = [streamOf('gateway', true, [])]
   const report = await write('service-router', 'api', toStock({ pathPrefix: '/' }))
   for (const [where, text] of Object.entries({ write: report, list: row('api', 'web')!.Notes!.join() })) {
-    t.match(text, 'the quota for calls of web@east to api is not enforced', `the ${where} names the quota`)
-    t.match(text, 'because a mesh gateway is an Envoy', `the ${where} names the Envoy`)
+    t.match(text, 'the quota for web@east at api is not enforced', `the ${where} names the quota`)
+    t.match(text, 'because a mesh gateway or its agent runs an earlier release', `the ${where} names the proxy`)
   }
   await unshare('api', 'web@east')
-  t.match(stillPassing(revocation('api', 'web@east'), sharingView(source)), [{ Text: /Envoy/ }], 'unshare fails')
+  t.match(stillPassing(revocation('api', 'web@east'), sharingView(source)), [{ Text: /earlier release/ }], 'unshare fails')
 })

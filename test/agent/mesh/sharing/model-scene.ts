@@ -73,9 +73,8 @@ export async function modelScene() {
       if (!found && !gateway.guests.get(peer)?.exports.some(each => each === service || each === '*')) return []
       if (found && found.upstream === undefined) {
         const target = services[found.endpoints[0]!.port - 21_000]!
-        return [
-          { target, weight: 1, passes: accepts(target) && !sidecars.get(target)!.calledNames.get(service)?.refusal(peer, name, request) },
-        ]
+        const atName = sidecars.get(target)!.calledNames.get(service)?.ruleOf(peer, name)
+        return [{ target, weight: 1, passes: accepts(target) && atName?.authorize(request).allow !== false }]
       }
       const chain = gateway.chains.get(service)
       const next = chain && route(chain.routing, request)!.next

@@ -1,0 +1,26 @@
+/** Finds the terms of a called name that a route's target does not have itself, and that therefore depend on the proxies of the route. */
+import type { Term } from '../authorization/called-name.ts'
+import { keepsJwt } from '../authorization/stricter-jwt.ts'
+import { expiryMsOf } from '../config/intention-entry.ts'
+import { isWithinQuota } from '../config/quotas.ts'
+import type { NameAccess, RouteAccess } from './partner-access.ts'
+import { keepsPaths } from './route-samples.ts'
+
+/** Shares that were made one after the other, for the same duration, count as ending together. */
+export const sameEndMs = 3_600_000
+
+export function termsOnlyAtName({ routes }: NameAccess, route: RouteAccess): Term[] {
+  const { atTarget, rules } = route
+  const atName = rules.find(each => each !== atTarget)
+  if (!atName || !atTarget || atTarget.requests === 'none') return []
+  if (atName.requests === 'none') return ['end']
+  const [called, there] = [atName.source!, atTarget.source!]
+  const editsRequests = routes.some(each => each.editsRequests)
+  const isKept: Record<Term, boolean> = {
+    end: expiryMsOf(there) <= expiryMsOf(called) + sameEndMs,
+    paths: keepsPaths(route, atName, atTarget),
+    jwt: keepsJwt(called, there, editsRequests),
+    quota: isWithinQuota(there.limits, called.limits),
+  }
+  return (Object.keys(isKept) as Term[]).filter(term => !isKept[term])
+}

@@ -37,6 +37,7 @@ export type ErrorReason =
   | 'mixed-protocols'
   | 'malformed-token'
   | 'peering-token-refused'
+  | 'other-invitee'
 
 /** Response headers of a failed request: the error's reason, or else its code, its detail, and its command's words. */
 export const errorHeader = 'X-Isthmus-Error'

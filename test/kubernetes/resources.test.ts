@@ -7,6 +7,7 @@ import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { definitionsTemplate } from '../../src/kubernetes/resources/definitions.ts'
 import { ServiceDefaults } from '../../src/mesh/config/config-entry.ts'
 import { renewalAdvice } from '../../src/mesh/sharing/shares.ts'
+import { encodeInvitation } from '../../src/wire/sharing/invitation.ts'
 import { eventually } from '../support/until.ts'
 import { customPath, namesPath, startScene } from './scene.ts'
 
@@ -215,4 +216,21 @@ t.test("a dialer's events warn of a second name and of inherited access", async 
     [{ type: 'Warning', message: /inherits its access:.*every local service may call what west exports/s }],
     'a takeover',
   )
+})
+
+t.test('a dialer refuses an invitation for another name, and shows a hold in its status', async t => {
+  const [east, west, north] = [await startScene(t), await startScene(t, {}, 'west'), await startScene(t, {}, 'north')]
+  const [path, spec] = [customPath('isthmus', 'peeringdialers/west'), { peer: { secret: { name: 'token' } } }]
+  const putToken = (token: string) => east.api.put(corePath('isthmus', 'secrets', 'token'), { data: { data: btoa(token) } })
+  putToken(encodeInvitation(await west.parts.peerings.generateToken({ peerName: 'acme' }), '2099-01-01T00:00:00Z', [], 'acme'))
+  t.match(await east.apply('isthmus', 'peeringdialers/west', spec), /^False the invitation is for acme.* isthmus\.mesh\/invited-as=acme$/)
+  const dialer = east.api.objects.get(path)!
+  east.api.put(path, { ...dialer, metadata: { ...dialer.metadata, annotations: { 'isthmus.mesh/invited-as': 'acme' } } })
+  await eventually(() => east.parts.tables.trustBundle('west').value !== undefined)
+
+  await east.apply('isthmus', 'exportedservices/default', { services: [{ name: 'api', consumers: [{ peer: 'west' }] }] })
+  putToken(await north.parts.peerings.generateToken({ peerName: 'east' }))
+  t.match(await east.apply('isthmus', 'peeringdialers/west', spec), /^False west is held.*peering update --name west --inherit/)
+  await east.parts.peerings.update('west', {}, true)
+  await t.resolves(eventually(() => east.synced(path) === 'True'), 'the confirmation reaches the status')
 })

@@ -6,6 +6,7 @@ import { hash } from 'node:crypto'
 import type { TokenIssuer } from '../../mesh/peering/peering-token.ts'
 import type { CommittedChange } from '../../agent/state/lib/actor.ts'
 import { establishWarnings } from '../../agent/mesh/sharing/establish-warnings.ts'
+import { holdText } from '../../mesh/peering/hold.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { plainText } from '../../lib/text/advice.ts'
 import { peeringTokenIn } from '../../wire/sharing/invitation.ts'
@@ -21,6 +22,8 @@ import { WorkQueue, type Scope } from './work-queue.ts'
 
 /** This annotation on a Secret holds the name and id of the peering that the Secret's token is for. */
 const peeringAnnotation = `${apiGroup}/peering`
+/** This annotation on a PeeringDialer confirms that an invitation for another name is meant for this cluster. */
+const invitedAsAnnotation = `${apiGroup}/invited-as`
 const digestMeta = 'k8s-token-digest'
 
 interface TokenSecret {
@@ -38,11 +41,12 @@ export function followPeerings(scope: Scope): void {
   for (const mirror of mirrors) queue.follow(mirror, specChange)
   // Other changes of peerings start no pass, because a pass that fails may itself write one.
   const { tables } = scope.parts
-  let terminated = 0
+  let [terminated, holds] = [0, '']
   const onChange = () => {
-    const former = terminated
-    terminated = tables.peerings().value.filter(each => each.state === 'TERMINATED').length
-    if (terminated > former) queue.add()
+    const [formerTerminated, formerHolds, all] = [terminated, holds, tables.peerings().value]
+    terminated = all.filter(each => each.state === 'TERMINATED').length
+    holds = all.flatMap(each => (each.hold ? `${each.name} ${each.hold}` : [])).join()
+    if (terminated > formerTerminated || holds !== formerHolds) queue.add()
   }
   scope.closing.keep(tables.subscribe(() => ['peering'], onChange))
 }
@@ -88,7 +92,14 @@ async function apply(scope: ResourceScope, kind: string, resource: CustomResourc
   const stored = await scope.cluster.client.find<ConfigMap>(corePath(namespace, 'secrets', name))
   await (kind === 'PeeringAcceptor' ? accept : dial)(scope, resource, { name, key, stored }, meta)
   if (current()?.state === 'TERMINATED') throw invalid('the peer has deleted the peering; recreate this resource, with a new token')
+  failIfHeld(scope, peer)
   return []
+}
+
+/** No resource confirms a hold, because its confirmation would stay, and would also apply to the next cluster. */
+function failIfHeld({ parts }: Scope, name: string): void {
+  const peering = parts.tables.peering(name).value
+  if (peering?.hold) throw invalid(plainText(holdText(peering)))
 }
 
 async function applyGuest(scope: ResourceScope, resource: CustomResource, meta: Record<string, string>): Promise<string[]> {
@@ -101,6 +112,7 @@ async function applyGuest(scope: ResourceScope, resource: CustomResource, meta: 
   await writeConfirmed(scope, meta[sourceMeta]!, 'guest write', () =>
     parts.peerings.putGuest(name, guestOf(resource), current?.modifyIndex ?? 0, meta),
   )
+  failIfHeld(scope, name)
   return parts.tables.configEntry('mesh', 'mesh').value?.guests?.domain
     ? []
     : ['guests have no domain; set spec.guests.domain in the Mesh resource']
@@ -134,8 +146,17 @@ async function dial(scope: Scope, { metadata }: CustomResource, secret: TokenSec
   if (isEstablished && (peeringToken === '' || peering.meta?.[digestMeta] === digest)) return
   if (peeringToken === '')
     throw invalid(`the token is missing; run: kubectl create secret generic ${name} -n ${metadata.namespace} --from-file ${key}=TOKEN_FILE`)
-  const request = { peerName: metadata.name, peeringToken: peeringTokenIn(peeringToken), meta: { ...meta, [digestMeta]: digest } }
-  const issuer = await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request))
+  const request = {
+    peerName: metadata.name,
+    peeringToken: peeringTokenIn(peeringToken),
+    meta: { ...meta, [digestMeta]: digest },
+    invitedAs: metadata.annotations?.[invitedAsAnnotation],
+  }
+  const issuer = await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request)).catch((error: unknown) => {
+    if (!(error instanceof MeshError) || error.reason !== 'other-invitee') throw error
+    const confirm = `kubectl annotate ${meta[sourceMeta]} -n ${metadata.namespace} --overwrite ${invitedAsAnnotation}=${error.detail}`
+    throw invalid(`the invitation is for ${error.detail}, which is not the name of this cluster. If it is meant for you, run: ${confirm}`)
+  })
   await postWarnings(scope, metadata.name, issuer)
 }
 

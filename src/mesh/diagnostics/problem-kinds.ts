@@ -34,6 +34,7 @@ const rows = {
   'clock-skew': { section: 'clocks' },
   'expired-early': { section: 'clocks' },
   'peer-copied': { section: 'peer' },
+  'peer-held': { section: 'peer', explains: ['peering-held'] },
   'peer-misnamed': { section: 'peer' },
   'certificate-expired': { section: 'certificates', explains: ['certificate-expired'] },
   'gateway-down': { section: 'peer', explains: ['no-gateway'] },

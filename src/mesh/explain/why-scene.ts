@@ -45,6 +45,7 @@ export interface PeerFacts {
   index: number
   datacenter: string
   ways?: Peering['ways']
+  hold?: Peering['hold']
   /** Set if the peering is a guest: a partner that runs no mesh and calls with client certificates. */
   guest?: Guest | undefined
   freshness: Freshness

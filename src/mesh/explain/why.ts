@@ -7,6 +7,7 @@ import { listed } from '../../lib/text/listed.ts'
 import { nearName } from '../../lib/text/near-name.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { backendNamed, dialledName } from '../edge/sources.ts'
+import { holdAdvice, holdCause } from '../peering/hold.ts'
 import { describeFreshness } from '../peering/freshness.ts'
 import type { PeeringState } from '../peering/peering.ts'
 import { isRefusal, type GatewayPlan, type SidecarPlan, type UpstreamPlan } from '../plan/plan.ts'
@@ -369,6 +370,11 @@ class Explanation {
     if (state === 'DELETING' || state === 'TERMINATED') {
       const next = advised`${ifEnded}delete it here and establish it again`
       this.#add({ step: 'peering', state: 'failed', code: 'peering-down', text, from, next })
+    } else if (peer.hold) {
+      const held = { name, hold: peer.hold, remote: { datacenter: peer.datacenter, partition: '' } }
+      // The name's former cluster keeps its trust bundle, and so its calls, until the operator decides.
+      const step = { step: 'peering', state: peer.bundle ? 'warning' : 'failed', code: 'peering-held', from } as const
+      this.#add({ ...step, text: `${name} is held, because ${holdCause(held)}`, next: holdAdvice(held) })
     } else if (peer.guest)
       this.#add({ step: 'peering', state: 'ok', text: `${name} is a guest: it calls with client certificates, and exports nothing`, from })
     else if (!flowing.has(state) || freshness.state === 'FROZEN') {

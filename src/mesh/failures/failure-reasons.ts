@@ -44,6 +44,7 @@ const definitions = {
   },
   'unknown-peer': { why: 'there is no peering with this name' },
   'peering-down': { why: 'the peering was terminated, or is not connected and the service was never imported' },
+  'peering-held': { why: 'the peering or guest is held until the operator confirms it' },
   'peering-stale': { why: 'the peering is not connected; calls use the data received last' },
   'not-exported': { why: 'the service is not exported to the cluster or the partition of the caller' },
   'not-imported': {

@@ -12,8 +12,13 @@ export function asPeerName(datacenter: string): string {
   return datacenter.toLowerCase().replaceAll(/[^a-z0-9]/g, '-')
 }
 
+/** Returns the name that the partner's cluster has stated, spelled as a peer name. It is empty until that cluster has connected. */
+export function statedName({ remote }: Pick<Peering, 'remote'>): string {
+  return asPeerName(remote.datacenter).slice(0, 64)
+}
+
 /** Returns the name that the partner has stated, if it is not the expected one. */
 export function unexpectedName({ meta, remote }: Pick<Peering, 'meta' | 'remote'>): string | undefined {
-  const [expected, stated] = [meta?.[partnerMeta.callsItself], asPeerName(remote.datacenter).slice(0, 64)]
+  const [expected, stated] = [meta?.[partnerMeta.callsItself], statedName({ remote })]
   return expected && stated && stated !== expected ? stated : undefined
 }

@@ -11,7 +11,7 @@ export interface ServerFault extends DialFault {
   acceptingAddress?: string | undefined
 }
 
-export const streamRefusals = ['deleted', 'secret', 'duplicate', 'replaced'] as const
+export const streamRefusals = ['deleted', 'secret', 'duplicate', 'replaced', 'held'] as const
 export type StreamRefusal = (typeof streamRefusals)[number]
 
 export interface BundleRefusal {

@@ -20,7 +20,7 @@ export interface PeeringToken {
 
 /** How the cluster that has issued a token relates to the present peers (agent/mesh/peering/token-issuer.ts). */
 export interface TokenIssuer {
-  /** True if the name has belonged to another cluster, whose access the issuer inherits. */
+  /** True if the name has belonged to another cluster. */
   takesOverName: boolean
   /** The name under which the issuer is a peer already. While that peering exists, the new one carries no calls. */
   otherName: string | undefined

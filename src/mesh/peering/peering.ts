@@ -64,6 +64,8 @@ export const Peering = z.object({
   isGuest: z.boolean().optional(),
   /** Only in isthmus: the peer states that it runs the Helm chart. This affects only advice. */
   isKubernetes: z.boolean().optional(),
+  /** Only in isthmus: why the partner gets nothing until the operator confirms it (hold.ts). */
+  hold: z.enum(['misnamed', 'other-cluster']).optional(),
   createIndex: z.number().default(0),
   modifyIndex: z.number().default(0),
   remote: z
@@ -85,6 +87,11 @@ export type StoredPeering = Peering & {
    * peer.
    */
   guest?: (Guest & { isConverting?: boolean }) | undefined
+  /**
+   * Acceptors only: a token was redeemed for a name that belongs to a cluster, and no trust bundle has shown yet that it is the same one.
+   * Until then, the stream carries no services.
+   */
+  isUnverified?: boolean | undefined
   /** The highest generation that the peer has stated since its token was redeemed. A server with a lower one was replaced. */
   peerGeneration?: number | undefined
   /** The version that the peer last stated. Consul and earlier releases state none. */

@@ -1,6 +1,10 @@
 /** The forms for the two steps of a peering: one cluster creates an invitation or a token, and the other one enters it. */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
+import { holdCause } from '../../mesh/peering/hold.ts'
+import { statedName } from '../../mesh/peering/partner-meta.ts'
+import type { Peering } from '../../mesh/peering/peering.ts'
+import { fillPath } from '../../wire/api/path.ts'
 import type { InviteResult } from '../../wire/sharing/invitation.ts'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
@@ -21,6 +25,22 @@ interface Known {
 export const invite = (name?: string) => openDialog(<InviteForm name={name} />)
 export const createPeeringToken = ({ name, meta }: Known) => openDialog(<TokenForm name={name} meta={meta} />)
 export const enterPeeringToken = ({ name, meta }: Known) => openDialog(<EstablishForm name={name} meta={meta} />)
+
+export function confirmPartner(peering: Peering): void {
+  const { name, hold } = peering
+  const run = async () => {
+    await api('PUT', fillPath('/v1/isthmus/partners/*', name), hold === 'misnamed' ? { CallsItself: statedName(peering) } : { Inherit: true })
+    finish(`Confirmed ${name}`)
+  }
+  openDialog(
+    <Form title={`Confirm ${name}?`} submit={{ text: 'Confirm', run, isDangerous: true }}>
+      <p>
+        {name} is held, because {holdCause(peering)}. If you confirm it, the new partner gets everything that is shared with {name}, and
+        receives the calls to {name}.
+      </p>
+    </Form>,
+  )
+}
 
 function usePeerName(known: Known) {
   const [name, setName] = useState(known.name ?? '')
@@ -59,7 +79,7 @@ function InviteForm(known: Known) {
 
 function Secret(props: { label: string; name: string; value: string; isNew: boolean; warnings?: string[]; children: ComponentChildren }) {
   const { label, name, value, isNew, warnings, children } = props
-  const isConnected = useView('peers').value?.some(each => each.id === name && each.state === 'ACTIVE')
+  const peer = useView('peers').value?.find(each => each.id === name)
   return (
     <Form title={`${label} for ${name}`} other={isNew ? { text: `Go to ${name}`, run: () => go('peer', { name }) } : undefined}>
       <p>{children}</p>
@@ -68,7 +88,7 @@ function Secret(props: { label: string; name: string; value: string; isNew: bool
       ))}
       <CopyField label={label} rows={5} value={value} />
       <div role="status">
-        {isConnected ? <Notice tone="good">{name} is connected.</Notice> : <Notice tone="info">Waiting for {name} to connect…</Notice>}
+        {peer?.hold ? <Notice tone="warn">{name} is held. Its page says why, and lets you confirm it.</Notice> : peer?.state === 'ACTIVE' ? <Notice tone="good">{name} is connected.</Notice> : <Notice tone="info">Waiting for {name} to connect…</Notice>}
       </div>
     </Form>
   )
@@ -109,8 +129,9 @@ function TokenForm(known: Known) {
 function EstablishForm(known: Known) {
   const { name, field, request } = usePeerName(known)
   const [token, setToken] = useState('')
+  const [invitedAs, setInvitedAs] = useState('')
   const run = async () => {
-    const { Warnings = [] } = await api('POST', '/v1/peering/establish', { ...request(), PeeringToken: token.trim() })
+    const { Warnings = [] } = await api('POST', '/v1/peering/establish', { ...request(), PeeringToken: token.trim(), InvitedAs: invitedAs })
     finish([`Established the peering with ${name}`, ...Warnings].join('. '))
     go('peer', { name })
   }
@@ -125,6 +146,7 @@ function EstablishForm(known: Known) {
         value={token}
         onChange={setToken}
       />
+      <Field label="Invited as" trims hint="Only if the inviter knows this cluster by another name." value={invitedAs} onChange={setInvitedAs} />
     </Form>
   )
 }

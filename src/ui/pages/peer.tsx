@@ -1,7 +1,7 @@
 /** One peer: its problems, what is shared in each direction, its usage, and last the details of its stream. */
 import type { Peering } from '../../mesh/peering/peering.ts'
 import { fillPath } from '../../wire/api/path.ts'
-import { createPeeringToken, enterPeeringToken, invite } from '../forms/peering.tsx'
+import { confirmPartner, createPeeringToken, enterPeeringToken, invite } from '../forms/peering.tsx'
 import { editSplit } from '../forms/split.tsx'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
@@ -38,7 +38,10 @@ export function PeerPage({ get }: Route) {
       title={get('name')}
       above={[['Partners', href('peers')]]}
       about={about}
-      actions={peering && (peering.isGuest ? <GuestActions {...peering} /> : <Actions {...peering} />)}
+      actions={peering && (<>
+        {peering.hold && <button type="button" class="primary" onClick={() => confirmPartner(peering)}>Confirm partner</button>}
+        {peering.isGuest ? <GuestActions {...peering} /> : <Actions {...peering} />}
+      </>)}
     >
       <Show view={view}>
         {found => (found?.isGuest ? <Guest {...found} /> : found ? <Peer {...found} /> : <Empty title="No such peer" />)}
@@ -96,7 +99,8 @@ function Peer(peering: Peering) {
           The {What} {Date.parse(At) > Date.now() ? 'expires' : 'expired'} on {date(At)}.
         </Notice>
       ))}
-      {warnings.map(warning => (
+      {/* A hold is among the problems. */}
+      {(peering.hold ? [] : warnings).map(warning => (
         <Notice tone="warn">{warning}</Notice>
       ))}
       <PartnerProblems name={name} title="Problems" />

@@ -27,7 +27,8 @@ export function PartnerState({ partner, ...peering }: Parameters<typeof partnerS
   // After a restart of the server, only the partner's status tells a lost peer from an invited one.
   if (partner?.State === 'disconnected' && ['PENDING', 'ESTABLISHING'].includes(peering.state)) peering.state = 'FAILING'
   const state = partnerStateOf(peering)
-  return state === 'guest' ? <span class="tag">Guest</span> : <Status of={peering.state}>{label(partnerStateTexts[state])}</Status>
+  if (state === 'guest') return <span class="tag">Guest</span>
+  return <Status of={state === 'held' ? 'critical' : peering.state}>{label(partnerStateTexts[state])}</Status>
 }
 
 /** Shows the problems of a partner, and those of the services that are shared with it. */

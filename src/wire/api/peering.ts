@@ -25,7 +25,14 @@ const shared = {
 
 export const PeeringTokenRequest = z.object({ ...shared, serverExternalAddresses: z.array(z.string()).nullable().optional() })
 
-export const EstablishRequest = z.object({ ...shared, peeringToken: z.string().default('') })
+export const EstablishRequest = z.object({
+  ...shared,
+  peeringToken: z.string().default(''),
+  /** Only in isthmus: confirms that an invitation for this name is meant for this cluster. */
+  invitedAs: z.string().optional(),
+  /** Only in isthmus: confirms that the token's cluster inherits the shares and imports that another one had under this name. */
+  inherit: z.boolean().optional(),
+})
 
 export type PeeringJson = RecordJson<typeof Peering>
 

@@ -50,6 +50,8 @@ export interface GuestInstructions {
 export interface GuestResult {
   Guest: GuestView
   Warnings: string[]
+  /** The words of the commands in `Warnings` (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
   Access?: AccessReport | undefined
 }
 

@@ -22,7 +22,12 @@ export const InviteRequest = z.object({
 })
 
 /** An absent field stays as it is, and an empty one is removed. */
-export const PartnerUpdate = z.object({ note: z.string().max(200).optional(), callsItself: z.string().max(64).optional() })
+export const PartnerUpdate = z.object({
+  note: z.string().max(200).optional(),
+  callsItself: z.string().max(64).optional(),
+  /** Confirms that a held cluster or guest inherits the shares and imports of its name. */
+  inherit: z.boolean().optional(),
+})
 
 export interface InviteResult {
   /** The text to send to the partner. It is a secret. */
@@ -47,13 +52,13 @@ export interface EstablishResult {
   Commands?: string[][] | undefined
   /** The name under which the cluster is a peer already. While that peering exists, the new one carries no calls. */
   OtherName?: string | undefined
+  /** True if the peering is held. `Warnings` has the command that confirms it. */
+  IsHeld?: boolean | undefined
 }
 
 export interface Invitation {
   /** The inviter's datacenter, spelled as a peer name. */
   inviter: string
-  /** The inviter's name for the partner. Earlier releases do not state it. */
-  invitee: string | undefined
   expiresAt: string
   /** The `PeeringToken` for POST /v1/peering/establish. */
   peeringToken: string
@@ -89,12 +94,16 @@ export function decodeInvitation(text: string): Invitation {
   if (!decoded.ok) throw new MeshError('invalid', `The invitation is incomplete or damaged. Copy all lines from "${begin}" to "${end}".`)
   return {
     inviter: asPeerName(decoded.token.remote.datacenter),
-    invitee: /"Invitee":"([a-z\d-]{1,253})"/.exec(json)?.[1],
     expiresAt,
     peeringToken,
     token: decoded.token,
     refusedKeys: /^\{"RefusedKeys":"([\w,-]+)"/.exec(json)?.[1]?.split(',') ?? [],
   }
+}
+
+/** Returns the inviter's name for the partner, if the peering token is that of an invitation. */
+export function inviteeOf(peeringToken: string): string | undefined {
+  return /"Invitee":"([a-z\d-]{1,253})"/.exec(fromBase64(peeringToken))?.[1]
 }
 
 /** Returns the peering token of an invitation, and any other text unchanged. */

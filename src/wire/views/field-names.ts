@@ -12,6 +12,7 @@ const labels = new Map([
   ['--method', 'Only these methods'],
   ['--rate', 'Requests per second'],
   ['--listen', 'Port'],
+  ['--invited-as', 'Invited as'],
   ['--allow-origin', 'Web sites that may use it'],
 ])
 

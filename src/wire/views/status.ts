@@ -42,7 +42,7 @@ export function importAddresses({ Listen, URLs = [], Name, Hosts }: ImportStatus
 export interface PartnerStatus extends Called {
   Name: string
   /** A guest has no connection to report. `absent` means that shares or imports name a peer that does not exist. */
-  State: 'connected' | 'disconnected' | 'invited' | 'connecting' | 'ended' | 'guest' | 'absent'
+  State: 'connected' | 'disconnected' | 'invited' | 'connecting' | 'held' | 'ended' | 'guest' | 'absent'
   /** The version that the partner last stated. Absent for Consul, earlier releases and guests. */
   Version?: string | undefined
   /** The operator's own note, such as a contact. */
@@ -80,7 +80,8 @@ const states: Record<PeeringState, PartnerStatus['State']> = {
   TERMINATED: 'ended',
 }
 
-export function partnerStateOf({ state, isGuest }: Pick<Peering, 'state' | 'isGuest'>): PartnerStatus['State'] {
+export function partnerStateOf({ state, isGuest, hold }: Pick<Peering, 'state' | 'isGuest' | 'hold'>): PartnerStatus['State'] {
+  if (hold && states[state] !== 'ended') return 'held'
   return isGuest && state === 'ACTIVE' ? 'guest' : states[state]
 }
 
@@ -89,6 +90,7 @@ export const partnerStateTexts: Record<PartnerStatus['State'], string> = {
   disconnected: 'not connected',
   invited: 'invited',
   connecting: 'connecting',
+  held: 'held',
   ended: 'ended',
   guest: 'guest',
   absent: 'no peering',

@@ -331,6 +331,7 @@ export interface LinkRow {
 export interface PeerRow extends Row {
   state: Peering['state']
   isGuest: boolean | undefined
+  hold: Peering['hold']
   datacenter: string
   rttMs: number | undefined
   freshness: Peering['streamStatus']['freshness']

@@ -47,13 +47,17 @@ for (const [command, { issue, redeem }] of Object.entries(commands))
     t.match(await east.run(redeem('west'), token), { code: 1, stderr: /from your peer north.*still unused/ }, 'a swap is refused')
     t.match(await east.run(redeem('north'), token), { code: 0, stderr: /^(?!.*Warning)/s }, 'the token renews its own name')
 
-    t.match(
-      await east.run(redeem('west'), await stranger.must(issue)),
-      { code: 0, stderr: /inherits its access:\n {2}web@west may call api \(all\)\n {2}billing may call db@west\n/ },
-      'a takeover lists the inherited access',
-    )
+    const takeover = await east.run(redeem('west'), await stranger.must(issue))
+    const access = /:\n {2}web@west may call api \(all\)\n {2}billing may call db@west\n/
+    t.match(takeover, { code: 0, stderr: access }, 'a takeover lists the access of the name')
+    const confirmation = /isthmus (peering update [^;]*)/.exec(takeover.stderr)?.[1]
+    t.equal(confirmation !== undefined, command === 'establish', 'it is held, unless --renew has confirmed it')
+    if (confirmation) await east.must(confirmation)
+    await t.resolves(east.trusts('west'), 'the advised command confirms the takeover')
 
-    const second = await east.run(redeem('polar'), await north.must(issue.replace('east', 'orient')))
+    const forOrient = await north.must(issue.replace('east', 'orient'))
+    await north.must('peering update --name orient --calls-itself east')
+    const second = await east.run(`${redeem('polar')} --invited-as orient`, forOrient)
     t.match(second, { code: 0, stderr: /your peer north already, so polar carries no calls yet/ }, 'a second name warns')
     await east.must(/isthmus (peering delete .*)/.exec(second.stderr)![1]!)
     await t.resolves(east.trusts('polar'), 'the advised command makes the second name work')
@@ -64,21 +68,18 @@ await t.test('mixed-up renewals are repaired without a loss', async t => {
   const partners = { acme, globex }
   const accept = 'accept - --name vendor --renew'
   const areTrusted = () => Promise.all([vendor.trusts('acme'), vendor.trusts('globex')])
-  const misnamed = async () => (await vendor.partners()).flatMap(each => each.Problems).filter(each => each.Kind === 'peer-misnamed')
+  const held = async () => (await vendor.partners()).flatMap(each => each.Problems).filter(each => each.Kind === 'peer-held')
   for (const [name, partner] of Object.entries(partners)) await partner.must(accept, await vendor.must(`invite ${name}`))
   await areTrusted()
   await vendor.must('share api --with web@acme')
 
   const [forAcme, forGlobex] = [await vendor.must('invite acme --renew'), await vendor.must('invite globex --renew')]
-  await Promise.all([acme.run(accept, forGlobex), globex.run(accept, forAcme)])
-  await until(
-    'both names are advised to renew',
-    async () => (await misnamed()).filter(each => each.Commands?.[0]?.includes('--renew')).length === 2,
-  )
-  for (const words of (await misnamed())[0]!.Commands!)
+  await Promise.all([acme.run(`${accept} --invited-as globex`, forGlobex), globex.run(`${accept} --invited-as acme`, forAcme)])
+  await until('both names are held', async () => (await held()).length === 2)
+  for (const words of (await held()).map(each => each.Commands!.find(command => command.includes('--renew'))!))
     await partners[words[2] as keyof typeof partners].must(accept, await vendor.must(words.slice(1).join(' ')))
   await until('no partner has a problem of trust or name', async () =>
-    (await vendor.partners()).every(each => each.Problems.every(({ Kind }) => !['peer-misnamed', 'trust-refused'].includes(Kind))),
+    (await vendor.partners()).every(each => each.Problems.every(({ Kind }) => !['peer-held', 'peer-misnamed', 'trust-refused'].includes(Kind))),
   )
   await t.resolves(areTrusted(), 'the advised invitations reconnect both')
   t.match(await vendor.must('share'), /api +web@acme +all/, 'the share stays')

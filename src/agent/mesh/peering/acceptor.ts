@@ -23,6 +23,7 @@ import type { Link, StreamHandler } from './driver.ts'
 import type { OpenedStream } from './peering-runtime.ts'
 import type { PeeringRecords } from './records.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { isMisnamed } from './name-owners.ts'
 import { authorize, exchange, newSecret } from './secrets.ts'
 import type { Status } from './session-state.ts'
 import { replacedAdvice } from '../../../wire/cluster/replaced-server.ts'
@@ -51,6 +52,8 @@ export interface AcceptorOptions {
   isBusy: (peeringId: string, term: number) => boolean
   /** Returns the acceptor of another partition, if that partition has a peering with this id. */
   elsewhere?: (peeringId: string) => Acceptor | undefined
+  /** Ends the stream of a peering that is held, if it has one. */
+  leave: (peeringId: string) => void
   /** Takes over a stream whose Open was accepted. */
   begin: (peering: Peering, link: Link, opened: OpenedStream) => StreamHandler
 }
@@ -197,6 +200,11 @@ export class Acceptor implements PeerStreamHandlers {
       return
     }
     const { peering, anew, open } = judgement
+    if (peering.hold) {
+      this.#options.leave(peering.id)
+      stream.close(held)
+      return
+    }
     const term = termOf(open)
     // Refuse a second stream, unless its dialer has just redeemed the newest peering token. That dialer replaces the previous peer, whose
     // stream is closed. So does a server that was restored from the previous one's backup.
@@ -248,7 +256,15 @@ export class Acceptor implements PeerStreamHandlers {
     }
     if (!authorized.promoted) return this.#replaced(peering, open) ?? { peering, anew: false, open }
     // Only the first Open after a token was redeemed stores the peer's location; later ones do not change it.
-    const next = { ...peering, remote: remoteOf(open), peerGeneration: undefined, peerVersion: peerVersionOf(open) }
+    const remote = remoteOf(open)
+    const next: StoredPeering = {
+      ...peering,
+      remote,
+      peerGeneration: undefined,
+      peerVersion: peerVersionOf(open),
+      hold: isMisnamed(peering, remote, this.#options.tables) ? 'misnamed' : undefined,
+      isUnverified: (!secrets.pendingInherits && (await this.#options.records.owners.isOwned(peering.name))) || undefined,
+    }
     const stored = await this.#options.records.swapSecrets(id, authorized.secrets, modRevision, { from: peering, to: next })
     return stored
       ? { peering: next, anew: true, open }
@@ -272,6 +288,13 @@ export class Acceptor implements PeerStreamHandlers {
 
 /** The refusal of a server that is not the leader. A dialer that gets this code tries the next address within milliseconds. */
 const ofFollower: Status = { code: grpcCodes.failedPrecondition, message: 'cannot establish a peering stream on a follower node' }
+
+/** With this code, a Consul dialer retries within 8 s, so it connects soon after the confirmation. */
+const held: Status = {
+  code: grpcCodes.failedPrecondition,
+  message: 'the peering is held until the operator of the accepting cluster confirms it',
+  refusal: 'held',
+}
 
 function invalid(message: string): Status {
   return { code: grpcCodes.invalidArgument, message }

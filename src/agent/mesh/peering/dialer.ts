@@ -236,7 +236,7 @@ function isAddresses({ Payload: payload }: ReplicationMessage): boolean {
 
 function waitKind(status: Status): WaitKind {
   const { code } = status
-  if (code === grpcCodes.failedPrecondition) return 'again'
+  if (code === grpcCodes.failedPrecondition && status.refusal !== 'held') return 'again'
   if (code === grpcCodes.resourceExhausted) return 'oversized'
   // The peer deleted or forgot this peering; that rarely changes, so retry slowly.
   if (code === grpcCodes.aborted || streamRefusal(status) === 'deleted') return 'unwanted'

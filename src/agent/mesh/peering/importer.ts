@@ -15,6 +15,7 @@ import { clip, type Change } from './import-queue.ts'
 import { foldId, keptBy } from './resource-digest.ts'
 import type { PeeringRecords } from './records.ts'
 import { maxNameLength } from './instance-codec.ts'
+import { isSameCluster } from './name-owners.ts'
 import { readRootCertificate } from './root-certificates.ts'
 import { partitionNameProblem, partitionOf } from '../../../mesh/names/partition-name.ts'
 import { isGuestTrustDomain } from '../../../mesh/names/guest-names.ts'
@@ -43,6 +44,8 @@ export interface ImporterOptions {
   limits?: ImportLimits
   /** The peer's addresses changed. */
   onAddresses?: () => void
+  /** The peer's trust bundle has put the peering on hold, so its stream must end. */
+  onHeld?: () => void
 }
 
 export class Importer {
@@ -153,29 +156,39 @@ export class Importer {
     // Ignore the stored trust domain of a guest. It is only a placeholder, which is replaced when the guest is converted to a peer.
     const stored = tables.peering(peer).value?.guest ? undefined : tables.trustBundle(peer).value
     const partition = partitionOf(exportedPartition)
+    const isUnverified = tables.peering(peer).value?.isUnverified === true
+    const mayChange = this.mayChangeTrustDomain || isUnverified
     const problem = bundleProblem(trustDomain, rootPems, {
       own: ownTrustDomain,
-      pinned: this.mayChangeTrustDomain ? undefined : stored?.trustDomain,
+      pinned: mayChange ? undefined : stored?.trustDomain,
       others: tables.trustBundles().value.filter(each => each.peer !== peer && partitionOf(each.exportedPartition) === partition),
     })
     if (problem !== undefined) return problem
     if (exportedPartition !== '' && partitionNameProblem(exportedPartition)) return `"${clip(exportedPartition)}" is not a partition`
-    if (stored && !this.mayChangeTrustDomain && partitionOf(stored.exportedPartition) !== partition)
+    if (stored && !mayChange && partitionOf(stored.exportedPartition) !== partition)
       return `partition "${partition}" is not "${partitionOf(stored.exportedPartition)}", by which this peer is known; peer again to accept it`
     // The trust bundle must have the partition that the peering shows, because operators rely on that value, and whoever passes on a
     // peering token can alter the partition in it.
     const remote = tables.peering(peer).value?.remote
-    if ((!stored || this.mayChangeTrustDomain) && (remote?.partition || remote?.datacenter) && partitionOf(remote.partition) !== partition)
+    if ((!stored || mayChange) && (remote?.partition || remote?.datacenter) && partitionOf(remote.partition) !== partition)
       return `it is of the partition "${partition}", but the peering was made with "${clip(partitionOf(remote.partition))}"; peer again with a token as it was generated`
     const bundle = { peer, trustDomain, rootPems, exportedPartition }
-    if (stored?.trustDomain !== trustDomain || String(stored.rootPems) !== String(rootPems)) {
+    if (!stored || !isSameCluster(stored, bundle) || String(stored.rootPems) !== String(rootPems)) {
       if (await records.peerKeys.refuses(bundle, stored === undefined))
         return { code: grpcCodes.permissionDenied, message: 'its keys were refused, because a copy of the host may have them' }
+      if (isUnverified && (await records.owners.wouldInherit(bundle))) return this.#holdPeering()
       await records.peerKeys.remember(stored)
     }
     await records.putTrustBundle(bundle)
     this.mayChangeTrustDomain = false
     return undefined
+  }
+
+  async #holdPeering(): Promise<StoreError> {
+    const { records, peer, onHeld } = this.#options
+    await records.update(peer, current => current && { ...current, hold: current.hold ?? 'other-cluster' })
+    onHeld?.()
+    return 'the name of this peering belongs to another cluster'
   }
 
   /** Stores the peer's server addresses and its gateway offer (ways.ts). A follower sends no offer, and the previous offer then stays. */

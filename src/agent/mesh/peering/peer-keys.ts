@@ -47,6 +47,12 @@ export class PeerKeys {
     return refused.length > 0 && keyIdsOfBundle(bundle).some(id => refused.includes(id))
   }
 
+  /** Whether keys are on record for the bundle's peer, and the bundle has none of those that may return. */
+  async hadOthers(bundle: TrustBundle): Promise<boolean> {
+    const { former = [], refused = [] } = (await this.read(bundle.peer)) ?? {}
+    return former.length + refused.length > 0 && !keyIdsOfBundle(bundle).some(id => former.includes(id))
+  }
+
   /** Call this before a trust bundle is replaced or deleted. */
   async remember(bundle: TrustBundle | undefined): Promise<void> {
     if (!bundle?.rootPems.length) return

@@ -82,7 +82,7 @@ export class PeerStreams {
 
   async dial(peering: Peering, justEstablished: boolean): Promise<void> {
     const { secrets } = await this.records.secrets(peering.id)
-    if (secrets?.role !== 'dialer' || secrets.stream === undefined || this.#isOver) return
+    if (secrets?.role !== 'dialer' || secrets.stream === undefined || peering.hold || this.#isOver) return
     const targets = () => this.#targets(peering, secrets)
     const onAnswer = (target: Target, first: ReplicationMessage) => {
       this.#answered(peering, target, first).catch((error: unknown) => {
@@ -108,6 +108,7 @@ export class PeerStreams {
       clock,
       limits: importLimits,
       onAddresses: () => runtime.readdress(),
+      onHeld: () => runtime.leave(),
     })
     const exporter = new Exporter({
       tables,

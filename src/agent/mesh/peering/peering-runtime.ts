@@ -139,6 +139,7 @@ export class PeeringRuntime {
       identity: {
         ...identity,
         build: this.#options.build,
+        isUnverified: tables.peering(this.name).value?.isUnverified,
         generations: { own: tables.generation, seen: tables.peering(this.name).value?.peerGeneration ?? 0 },
       },
       link,

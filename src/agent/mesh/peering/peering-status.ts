@@ -1,7 +1,9 @@
 /** Peerings as the API shows them: the stored record with the current state of its stream. Read-only. */
 import type { Clock } from '../../../lib/clock.ts'
+import { plainText } from '../../../lib/text/advice.ts'
 import { isKubernetesBuild } from '../../../lib/version.ts'
 import { freshnessLimits, unknownFreshness, type Freshness, type FreshnessFacts } from '../../../mesh/peering/freshness.ts'
+import { holdText } from '../../../mesh/peering/hold.ts'
 import type { PeeringHealth } from '../../../mesh/peering/peering-health.ts'
 import { hasEnded, type PeerClock, type Peering, type StoredPeering, type StreamStatus, isAway } from '../../../mesh/peering/peering.ts'
 import { sidecarSuffix } from '../../../mesh/names/service-name.ts'
@@ -43,9 +45,8 @@ export class PeeringStatus {
     // A peering that has ended is not expected to receive anything.
     const lost = needsToken(peering.id) ? [tokenWarning(peering)] : []
     const duplicate = live(peering.id)?.hasDuplicate ? [duplicateWarning(peering)] : []
-    const warnings = hasEnded(peering)
-      ? []
-      : [...lost, ...duplicate, ...warningsOf(status, peering.name, tables, seen.streamStatus.freshness)]
+    const ofStream = peering.hold ? [plainText(holdText(peering))] : warningsOf(status, peering.name, tables, seen.streamStatus.freshness)
+    const warnings = hasEnded(peering) ? [] : [...lost, ...duplicate, ...ofStream]
     const streamStatus = { ...seen.streamStatus, importedFreshness: this.#imported(peering, status) }
     return { ...reading, value: { ...seen, streamStatus, warnings } }
   }

@@ -15,6 +15,8 @@ import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import type { Freshness } from '../../../mesh/peering/freshness.ts'
 import type { Locality } from '../../../mesh/catalog/node.ts'
 import { hasEnded, type PeerClock, type Peering, type StoredPeering } from '../../../mesh/peering/peering.ts'
+import { holdText } from '../../../mesh/peering/hold.ts'
+import { unexpectedName } from '../../../mesh/peering/partner-meta.ts'
 import { encodeToken, type PeeringToken, type TokenIssuer } from '../../../mesh/peering/peering-token.ts'
 import { peeringServerName } from '../../../mesh/names/sni.ts'
 import { actingAs } from '../../state/lib/actor.ts'
@@ -49,9 +51,9 @@ import { PeeringStatus } from './peering-status.ts'
 import { SharedFreshness } from './shared-freshness.ts'
 import { tokenWarning } from './warnings.ts'
 import { noteWay, type WayReport } from './ways.ts'
-import { checkIssuer, dialsIssuer } from './token-issuer.ts'
+import { bundleOfIssuer, checkInvitee, checkIssuer, dialsIssuer } from './token-issuer.ts'
 import type { Guest } from '../../../mesh/peering/guest.ts'
-import { markConverting, putGuest, refuseGuest } from './guests.ts'
+import { markConverting, putGuest, putGuestBundle, refuseGuest } from './guests.ts'
 
 /** If `servers` is set, this server is the leader between the calls of `start` and `halt`. Otherwise it is always the leader. */
 export interface PeeringsOptions extends PeeringServersOptions {
@@ -121,6 +123,7 @@ export class Peerings {
       addresses: () => serverAddresses(this.#options).value,
       ready: () => !this.#closed && options.ca.roots().value.roots.length > 0,
       isBusy: (id, term) => this.#present?.get(id)?.refusesStream(term) ?? false,
+      leave: id => this.#present?.get(id)?.leave(),
       begin: (peering, link, opened) => this.#streams.accept(peering, link, opened),
     })
     this.#view = new PeeringStatus({
@@ -297,6 +300,7 @@ export class Peerings {
     const peering = await this.#locks.run(name, async () => {
       if (convertsGuest) await markConverting(name, this.#records)
       else refuseGuest(tables.peering(name).value)
+      await this.#records.owners.freeIfUnused(name)
       const current = tables.peering(name).value
       if (!refusesKeys || (current && isDialer(current))) return this.#acceptorFor(request, secret)
       if (current) await this.#shutOut(current)
@@ -319,7 +323,7 @@ export class Peerings {
    * new id, with the members of `kept`.
    */
   async #acceptorFor(
-    { peerName: name, meta, expiresAtMs }: GenerateTokenRequest,
+    { peerName: name, meta, expiresAtMs, inherit }: GenerateTokenRequest,
     secret: string,
     kept: Partial<StoredPeering> = {},
   ): Promise<Peering> {
@@ -330,7 +334,7 @@ export class Peerings {
       checkWritable(current)
       if (current && current.state !== 'TERMINATED') {
         const { secrets, modRevision } = await this.#records.secrets(current.id)
-        const next = withToken(secrets?.role === 'acceptor' ? secrets : undefined, secret, expiresAtMs)
+        const next = withToken(secrets?.role === 'acceptor' ? secrets : undefined, secret, expiresAtMs, inherit)
         if (!(await this.#records.swapSecrets(current.id, next, modRevision))) continue
         await this.#records.touch(current)
         this.#needToken.delete(current.id)
@@ -339,7 +343,7 @@ export class Peerings {
       if (current) await this.#forget(current)
       const created = { ...newPeering(name, meta), ...kept }
       const stored = await this.#records.update(name, found => (found && found.state !== 'TERMINATED' ? undefined : created), [
-        putSecrets(created.id, withToken(undefined, secret, expiresAtMs)),
+        putSecrets(created.id, withToken(undefined, secret, expiresAtMs, inherit)),
       ])
       if (stored?.id === created.id) return created
     }
@@ -370,8 +374,11 @@ export class Peerings {
     return new Map(await Promise.all(dialled.map(each => this.#locks.run(each.name, () => abandon(each)))))
   }
 
-  /** Changes keys of a peering's `meta`: an undefined value keeps its key, and an empty one removes it. False if there is no such peering. */
-  async updateMeta(name: string, changes: Record<string, string | undefined>): Promise<boolean> {
+  /**
+   * Changes keys of a peering's `meta`: an undefined value keeps its key, and an empty one removes it. Releases a hold that the new `meta`
+   * or `inherit` confirms. Returns false if there is no such peering.
+   */
+  async update(name: string, changes: Record<string, string | undefined>, inherit = false): Promise<boolean> {
     const change = (current: StoredPeering | undefined) => {
       checkWritable(current)
       const meta = { ...current?.meta }
@@ -381,7 +388,37 @@ export class Peerings {
       }
       return current && { ...current, meta }
     }
-    return (await this.#locks.run(name, () => this.#records.update(name, change))) !== undefined
+    return this.#locks.run(name, async () => {
+      await this.#records.update(name, change)
+      const peering = this.#options.tables.peering(name).value
+      if (!peering?.hold || hasEnded(peering)) return peering !== undefined
+      if (peering.hold === 'misnamed' ? unexpectedName(peering) === undefined : inherit) await this.#endHold(peering, inherit)
+      else if (inherit) throw new MeshError('conflict', holdText(peering))
+      return true
+    })
+  }
+
+  /** Lets the held cluster or guest take the place of the name's former one. Without `inherit`, its trust bundle is still to be verified. */
+  async #endHold(held: StoredPeering, inherit: boolean): Promise<void> {
+    const { id, name } = held
+    await this.#streams.get(id)?.stop({ cancel: true })
+    this.#streams.forget(id)
+    await this.#forgetImports(name)
+    const released = await this.#records.update(
+      name,
+      current => {
+        // Another cluster may have redeemed a token in the meantime, and the operator has not confirmed that one.
+        if (current?.modifyIndex !== held.modifyIndex) throw new MeshError('conflict', `${name} was changed in the meantime; try again`)
+        return { ...current, hold: undefined, ...(inherit && { isUnverified: undefined }) }
+      },
+      held.guest ? [putGuestBundle(held)] : [],
+    )
+    if (released && isDialer(released)) await this.#streams.dial(released, true)
+  }
+
+  /** Frees a deleted peer's name for another cluster, if no share or import names it any more. */
+  freeName(name: string): Promise<void> {
+    return this.#locks.run(name, () => this.#records.owners.freeIfUnused(name))
   }
 
   /** Returns false if there was nothing to clear. */
@@ -397,10 +434,11 @@ export class Peerings {
     const { tables, allowPlaintext } = this.#options
     const token = readToken(request.peeringToken, { ownServerName, partition: tables.partitionName, allowPlaintext })
     checkWritable(this.#options.tables.peering(name).value)
-    return this.#locks.run(name, () => this.#establish(name, token, request.meta))
+    checkInvitee(request, token, this.#options.datacenter, tables)
+    return this.#locks.run(name, () => this.#establish(request, token))
   }
 
-  async #establish(name: string, token: PeeringToken, meta: Record<string, string> | undefined): Promise<TokenIssuer> {
+  async #establish({ peerName: name, meta, inherit }: EstablishRequest, token: PeeringToken): Promise<TokenIssuer> {
     const existing = this.#options.tables.peering(name).value
     checkWritable(existing)
     refuseGuest(existing)
@@ -420,15 +458,19 @@ export class Peerings {
     // The token belongs to another cluster: delete everything imported from the previous one, including its trust domain.
     const isSameCluster = existing !== undefined && dialsIssuer(existing, token)
     if (existing && !isSameCluster) await this.#forgetImports(name)
+    // A stored trust bundle pins the trust domain, so its cluster needs no comparison.
+    const isPinned = this.#options.tables.trustBundle(name).value !== undefined
+    const isHeld = !inherit && !isPinned && (await this.#records.owners.wouldInherit(bundleOfIssuer(name, token)))
     const current = this.#options.tables.peering(name).value
     checkWritable(current)
     const {
       formerServerAddresses: _former,
       peerGeneration: _seen,
+      hold: _decided,
       offer,
       ...kept
     }: StoredPeering = current ?? newPeering(name, fields.meta)
-    const established: StoredPeering = { ...kept, ...(isSameCluster && offer && { offer }), ...fields, id, state: 'ESTABLISHING' }
+    const established: StoredPeering = { ...kept, ...(isSameCluster && offer && { offer }), ...fields, ...(isHeld && { hold: 'other-cluster' }), id, state: 'ESTABLISHING' }
     await this.#write(name, established, { ...secrets, stream: streamSecret })
     this.#needToken.delete(id)
     await this.#streams.dial(established, true)
@@ -511,6 +553,7 @@ export class Peerings {
   async #forget(peering: Peering): Promise<void> {
     this.#streams.forget(peering.id)
     await this.#forgetImports(peering.name)
+    await this.#records.owners.freeIfUnused(peering.name)
     await this.#records.remove(keys.peeringSecrets(peering.id), keys.peering(peering.name))
   }
 
@@ -520,6 +563,7 @@ export class Peerings {
   async #forgetImports(name: string): Promise<void> {
     await this.#streams.catalog.purgeImported(name)
     await this.#records.peerKeys.remember(this.#options.tables.trustBundle(name).value)
+    await this.#records.owners.remember(name)
     await this.#records.remove(keys.trustBundle(name))
     // The peer's trust domain is free again.
     this.#askForRefusedBundles()

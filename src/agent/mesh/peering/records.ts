@@ -8,16 +8,19 @@ import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../..
 import { keys } from '../../state/catalog/keys.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Op, Store } from '../../state/store/store.ts'
+import { NameOwners } from './name-owners.ts'
 import { PeerKeys } from './peer-keys.ts'
 import { PeeringSecrets } from './secrets.ts'
 
 export class PeeringRecords {
   readonly peerKeys: PeerKeys
+  readonly owners: NameOwners
   readonly #store: Store
   readonly #tables: Tables
 
   constructor(store: Store, tables: Tables) {
     this.peerKeys = new PeerKeys(store)
+    this.owners = new NameOwners(store, tables)
     this.#store = store
     this.#tables = tables
   }
@@ -95,7 +98,8 @@ export class PeeringRecords {
     return commit(this.#store, this.#tables, () => {
       const peering = this.#tables.peering(bundle.peer).value
       const current = this.#tables.trustBundle(bundle.peer).value as (TrustBundle & { modifyIndex: number }) | undefined
-      if (!peering || (isSameRecord(current, bundle) && String(peering.peerCaPems) === String(bundle.rootPems)))
+      if (!peering || peering.hold) return { result: undefined }
+      if (!peering.isUnverified && isSameRecord(current, bundle) && String(peering.peerCaPems) === String(bundle.rootPems))
         return { result: undefined }
       const keyOfBundle = keys.trustBundle(bundle.peer)
       const keyOfPeering = keys.peering(peering.name)
@@ -103,7 +107,7 @@ export class PeeringRecords {
         result: undefined,
         ops: [
           putRecord(keyOfBundle, bundle),
-          putRecord(keyOfPeering, stored({ ...peering, peerCaPems: bundle.rootPems, guest: undefined })),
+          putRecord(keyOfPeering, stored({ ...peering, peerCaPems: bundle.rootPems, guest: undefined, isUnverified: undefined })),
         ],
         compare: [unchanged(keyOfBundle, current), unchanged(keyOfPeering, peering)],
       }

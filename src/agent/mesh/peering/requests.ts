@@ -10,12 +10,18 @@ export interface GenerateTokenRequest {
   serverExternalAddresses?: string[]
   /** When the token expires. Default: never. */
   expiresAtMs?: number
+  /** Confirms that whoever redeems the token inherits the access of the name. */
+  inherit?: boolean | undefined
 }
 
 export interface EstablishRequest {
   peerName: string
   peeringToken: string
   meta?: Record<string, string>
+  /** Confirms that an invitation for this name is meant for this cluster. */
+  invitedAs?: string | undefined
+  /** Confirms that the token's cluster inherits the access of the name. */
+  inherit?: boolean | undefined
 }
 
 export interface PeeringSwitches {

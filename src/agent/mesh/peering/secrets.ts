@@ -13,7 +13,11 @@ export const AcceptorSecrets = z.object({
   establishment: z.string().optional(),
   /** When the establishment secret expires. Only that of an invitation does. */
   expiresAtMs: z.number().optional(),
+  /** Whether the operator has confirmed that whoever redeems the token inherits the access of the name. */
+  tokenInherits: z.boolean().optional(),
   pending: z.string().optional(),
+  /** The `tokenInherits` of the token for which `pending` was issued. */
+  pendingInherits: z.boolean().optional(),
   active: z.string().optional(),
 })
 export type AcceptorSecrets = z.infer<typeof AcceptorSecrets>
@@ -39,15 +43,15 @@ export function newSecret(): string {
 }
 
 /** Stores the secret of a new token. An unused older token becomes invalid; streams are not disturbed. */
-export function withToken(secrets: AcceptorSecrets | undefined, establishment: string, expiresAtMs?: number): AcceptorSecrets {
-  const { expiresAtMs: _former, ...kept } = secrets ?? {}
-  return { ...kept, role: 'acceptor', establishment: digest(establishment), ...(expiresAtMs !== undefined && { expiresAtMs }) }
+export function withToken(secrets: AcceptorSecrets | undefined, establishment: string, expiresAtMs?: number, inherits = false): AcceptorSecrets {
+  const { expiresAtMs: _former, tokenInherits: _confirmed, ...kept } = secrets ?? {}
+  return { ...kept, role: 'acceptor', establishment: digest(establishment), ...(expiresAtMs !== undefined && { expiresAtMs }), ...(inherits && { tokenInherits: true }) }
 }
 
 /** Replaces the establishment secret by a new pending one. Returns undefined when `offered` is wrong. */
 export function exchange(secrets: AcceptorSecrets | undefined, offered: string, pending: string): AcceptorSecrets | undefined {
   if (!secrets || !matches(secrets.establishment, offered)) return undefined
-  return { role: 'acceptor', active: secrets.active, pending: digest(pending) }
+  return { role: 'acceptor', active: secrets.active, pending: digest(pending), ...(secrets.tokenInherits && { pendingInherits: true }) }
 }
 
 /** Checks the secret of an Open message. When the pending secret was used, it becomes the active one in the returned secrets. */
@@ -55,7 +59,7 @@ export function authorize(secrets: AcceptorSecrets, offered: string): { secrets:
   // Always run both comparisons, so that timing does not reveal which secret exists.
   const isPending = matches(secrets.pending, offered)
   const isActive = matches(secrets.active, offered)
-  const { pending, ...kept } = secrets
+  const { pending, pendingInherits: _used, ...kept } = secrets
   if (isPending) return { secrets: { ...kept, active: pending }, promoted: true }
   return isActive ? { secrets, promoted: false } : undefined
 }

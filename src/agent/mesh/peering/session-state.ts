@@ -31,6 +31,8 @@ export interface Identity {
   term?: number
   generations?: Generations
   build?: string | undefined
+  /** Acceptors only: no services pass in either direction until the peer's trust bundle is accepted. */
+  isUnverified?: boolean | undefined
 }
 
 /** Monotonic time for ages, wall-clock time for dates. */
@@ -74,6 +76,8 @@ export interface SessionStatus {
 export interface SessionState {
   readonly identity: Identity
   phase: 'new' | 'open' | 'closing' | 'closed'
+  /** Set while the stream waits for the trust bundle of an unverified peer. It has the last deferred message of each kind. */
+  unverified: { marked: boolean; deferred: Map<string, ReplicationMessage> } | undefined
   outbox: Outbox
   importQueue: ImportQueue
   /** Whether reading is paused because the import queue is full. It is never paused because of unsent data. */
@@ -144,6 +148,7 @@ export function newSession(identity: Identity, now: Now, previous?: SessionStatu
   return {
     identity,
     phase: 'new',
+    unverified: undefined,
     outbox: newOutbox(),
     importQueue: newImportQueue(),
     holding: false,

@@ -121,13 +121,43 @@ function open(state: SessionState, marked: boolean, effects: Effect[], now: Now)
     }
     const value = markOpen({ PeerID: peerId, StreamSecretID: streamSecret, Remote }, term)
     greet({ Payload: { $case: 'open', value } })
-  } else if (marked) {
-    greet(markedHeartbeat)
-    begin(state.status.digestCheck, now)
-  }
+  } else if (marked) greet(markedHeartbeat)
+  if (state.identity.isUnverified) state.unverified = { marked, deferred: new Map() }
+  else askForServices(state, marked, effects, now)
+  askFor([typeUrls.bundle, ...(role === 'dialer' ? [typeUrls.addresses] : [])], state, effects)
+}
+
+function askFor(urls: readonly string[], { identity: { role, peerId } }: SessionState, effects: Effect[]): void {
+  for (const url of urls) effects.push({ type: 'send', message: subscription(url, role === 'dialer' ? peerId : '') })
+}
+
+function askForServices(state: SessionState, marked: boolean, effects: Effect[], now: Now): void {
+  if (marked && state.identity.role === 'acceptor') begin(state.status.digestCheck, now)
   // Keep this order, and subscribe to both services and list: Consul closes the stream when a list is acknowledged without a subscription.
-  const wanted = [typeUrls.service, typeUrls.list, typeUrls.bundle, ...(role === 'dialer' ? [typeUrls.addresses] : [])]
-  for (const url of wanted) effects.push({ type: 'send', message: subscription(url, role === 'dialer' ? peerId : '') })
+  askFor([typeUrls.service, typeUrls.list], state, effects)
+}
+
+/**
+ * Keeps the messages of an unverified peer from being handled, except those about trust bundles and addresses. Its subscriptions and its
+ * digest request are answered later. Its services are dropped, because they were not asked for.
+ */
+function defer({ unverified }: SessionState, message: ReplicationMessage): boolean {
+  const payload = message.Payload
+  if (!unverified) return false
+  if (payload?.$case === 'heartbeat' && readHeartbeat(message)?.digestRequest) unverified.deferred.set('digest', message)
+  if (payload?.$case !== 'request' && payload?.$case !== 'response') return true
+  const url = payload.value.ResourceURL
+  if (url !== typeUrls.service && url !== typeUrls.list) return false
+  if (payload.$case === 'request') unverified.deferred.set(url, message)
+  return true
+}
+
+function verified(state: SessionState, effects: Effect[], now: Now): void {
+  const { unverified } = state
+  if (!unverified) return
+  state.unverified = undefined
+  askForServices(state, unverified.marked, effects, now)
+  for (const message of unverified.deferred.values()) receive(state, message, effects, now)
 }
 
 function isBusy(state: SessionState): boolean {
@@ -143,10 +173,10 @@ function receive(state: SessionState, message: ReplicationMessage, effects: Effe
     state.status.digestCheck.lastHeartbeatMs = now.monoMs
     state.status.lastHeartbeatMs = now.wallMs
     state.status.lastReceiveMs = now.wallMs
-    if (state.phase === 'open') receiveFields(state, message, effects, now)
+    if (state.phase === 'open' && !defer(state, message)) receiveFields(state, message, effects, now)
   } else if (payload.$case === 'terminated') {
     receiveTerminated(state, effects, now)
-  } else if (state.phase === 'open') {
+  } else if (state.phase === 'open' && !defer(state, message)) {
     if (payload.$case === 'request') receiveRequest(state, payload.value, effects, now)
     else receiveResponse(state, payload.value, effects, now)
   }
@@ -249,7 +279,10 @@ function stored(state: SessionState, ticket: number, given: StoreError | undefin
   if (error === undefined) {
     state.status.lastReceiveMs = now.wallMs
     if (item.change.kind === 'list') state.status.importedServices = item.change.names.toSorted()
-    if (item.change.kind === 'bundle') state.status.refusedBundle = undefined
+    if (item.change.kind === 'bundle') {
+      state.status.refusedBundle = undefined
+      verified(state, effects, now)
+    }
     const { lastRefusal } = state.status
     if (lastRefusal?.url === item.url && lastRefusal.id === item.id) state.status.lastRefusal = undefined
   } else {

@@ -5,12 +5,14 @@
 import { MeshError } from '../../../lib/errors.ts'
 import { partitionOf } from '../../../mesh/names/partition-name.ts'
 import { trustDomainOfPeeringServer } from '../../../mesh/names/sni.ts'
-import { hasEnded, type StoredPeering } from '../../../mesh/peering/peering.ts'
+import { asPeerName } from '../../../mesh/peering/partner-meta.ts'
+import { hasEnded, type StoredPeering, type TrustBundle } from '../../../mesh/peering/peering.ts'
 import type { PeeringToken, TokenIssuer } from '../../../mesh/peering/peering-token.ts'
-import { keyIdsOfBundle } from '../../../wire/peering/peer-keys.ts'
+import { inviteeOf } from '../../../wire/sharing/invitation.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { PeerKeys } from './peer-keys.ts'
 import { isDialer } from './peer-streams.ts'
+import type { EstablishRequest } from './requests.ts'
 
 /** Throws if `name` belongs to one peer, and the token comes from another. */
 export async function checkIssuer(name: string, token: PeeringToken, tables: Tables, peerKeys: PeerKeys): Promise<TokenIssuer> {
@@ -21,7 +23,7 @@ export async function checkIssuer(name: string, token: PeeringToken, tables: Tab
   if (holder && !isRenewal && others[0]) throw swapError(name, others[0])
   const carriesCalls = isRenewal && tables.trustBundle(name).value !== undefined
   return {
-    takesOverName: holder ? !isRenewal : await hadOtherKeys(name, token, peerKeys),
+    takesOverName: holder ? !isRenewal : await peerKeys.hadOthers(bundleOfIssuer(name, token)),
     otherName: carriesCalls ? undefined : others.find(each => !hasEnded(each))?.name,
   }
 }
@@ -44,11 +46,25 @@ function isIssuer(peering: StoredPeering, token: PeeringToken, tables: Tables): 
   )
 }
 
-/** The keys of a deleted peering stay on record, and so do its shares and imports. */
-async function hadOtherKeys(name: string, { serverName, remote, ca }: PeeringToken, peerKeys: PeerKeys): Promise<boolean> {
-  const { former = [], refused = [] } = (await peerKeys.read(name)) ?? {}
-  const ids = keyIdsOfBundle({ trustDomain: trustDomainOfPeeringServer(serverName), exportedPartition: remote.partition, rootPems: ca })
-  return former.length + refused.length > 0 && !ids.some(id => former.includes(id))
+/** Returns the trust bundle that the issuer will send, as far as its token tells. */
+export function bundleOfIssuer(peer: string, { serverName, remote, ca }: PeeringToken): TrustBundle {
+  return { peer, trustDomain: trustDomainOfPeeringServer(serverName), exportedPartition: remote.partition, rootPems: ca }
+}
+
+/**
+ * Throws if the token is an invitation for another name than that of this cluster, unless `invitedAs` confirms the name. The renewal of a
+ * peering needs no second confirmation.
+ */
+export function checkInvitee(request: EstablishRequest, token: PeeringToken, datacenter: string, tables: Tables): void {
+  const [invitee, own] = [inviteeOf(request.peeringToken), asPeerName(datacenter)]
+  const peering = tables.peering(request.peerName).value
+  if (invitee === undefined || invitee === own || invitee === request.invitedAs) return
+  if (peering && wasRedeemed(peering) && peering.peerId === token.peerId) return
+  throw new MeshError(
+    'conflict',
+    `The invitation is for ${invitee}, but this cluster is ${own}. It is still unused. If it was not meant for you, tell its sender. If the sender knows you as ${invitee}, confirm that with --invited-as ${invitee}`,
+    { reason: 'other-invitee', detail: invitee },
+  )
 }
 
 function swapError(name: string, other: StoredPeering): MeshError {

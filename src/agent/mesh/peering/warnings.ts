@@ -30,6 +30,7 @@ const refusalAdvice = {
   secret: '; establish it again with a new token',
   duplicate: '; if that lasts, a copy of this server is running: stop one of the two',
   replaced: '',
+  held: '; "isthmus status" there names the command',
 }
 
 /** The next step, for errors that only an operator can resolve. */

@@ -1,4 +1,4 @@
-/** Tells the operator what a redeemed token means beyond the connection: inherited access, or a second name for one cluster. */
+/** Tells the operator what a redeemed token means beyond the connection: held or inherited access, or a second name for one cluster. */
 import { type AdviceText, advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { exceptionsOf, importListsOf } from '../../../mesh/authorization/imports.ts'
@@ -19,10 +19,13 @@ interface Reader extends SharingSource {
 export function establishWarnings(reader: Reader, name: string, { takesOverName, otherName }: TokenIssuer): AdviceText[] {
   const deletion = (peer: string) => reader.deletionOf?.(peer) ?? isthmus`peering delete --name ${peer}`
   const warnings: AdviceText[] = []
-  if (takesOverName) {
+  const peering = reader.tables.peering(name).value
+  if (takesOverName || peering?.hold) {
     const access = [...inheritedShares(reader, name), ...inheritedImports(reader, name)].map(line => `  ${line}\n`).join('')
     warnings.push(
-      advised`The name ${name} has belonged to another cluster, and the new one inherits its access:\n${access}If the token was not meant for this name, run: ${deletion(name)}`,
+      peering?.hold
+        ? advised`The name ${name} has belonged to another cluster, so the peering is held, and this access stays closed:\n${access}If the new cluster is to have it: ${isthmus`peering update --name ${name} --inherit`}; otherwise: ${deletion(name)}`
+        : advised`The name ${name} has belonged to another cluster, and the new one inherits its access:\n${access}If the token was not meant for this name, run: ${deletion(name)}`,
     )
   }
   if (otherName)

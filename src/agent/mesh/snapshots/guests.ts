@@ -8,10 +8,11 @@ import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { readExportsTo } from './exports.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 
-/** Returns false, and adds nothing, unless the peering is a guest that has not been deleted. */
+/** Returns false, and adds nothing, unless the peering is a guest that has not been deleted. A held guest gets no resource. */
 export function addGuest(name: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const peering = builder.read(context.tables.peering(name))
   if (!peering?.guest || hasEnded(peering)) return false
+  if (peering.hold) return true
   const { cas, callers } = peering.guest
   builder.add('guest', name, { trustDomain: guestTrustDomain(peering.id), cas, callers, exports: readExportsTo(name, builder, context) })
   return true

@@ -372,13 +372,14 @@ function gatewaysOf(context: SnapshotContext): ReturnType<WhyScene['gateways']> 
 function peerFacts(name: string, { tables }: SnapshotContext, peerings: PeeringFacts): PeerFacts | undefined {
   const { value } = peerings.read(name)
   if (value === undefined) return undefined
-  const { state, remote, modifyIndex, streamStatus, ways } = value
+  const { state, remote, modifyIndex, streamStatus, ways, hold } = value
   const bundle = tables.trustBundle(name).value
   return {
     state,
     index: modifyIndex,
     datacenter: remote.datacenter,
     ways,
+    hold,
     guest: tables.peering(name).value?.guest,
     freshness: streamStatus.freshness ?? peerings.freshness(name, ''),
     exports: streamStatus.importedServices ?? [],

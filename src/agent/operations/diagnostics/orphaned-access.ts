@@ -1,4 +1,4 @@
-/** Reports exports and intentions for a peer, guest or partition that does not exist. Whoever gets that name next inherits the access. */
+/** Reports exports and intentions for a peer, guest or partition that does not exist. The access waits for the next holder of that name. */
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -35,7 +35,7 @@ export function* orphanedAccess(tables: Tables, by: Authorizer): Generator<Found
     yield {
       kind: 'access-orphaned',
       peer,
-      text: `There is no ${name}, but whoever gets that name is given access by ${listed([...new Set(grants.map(each => each.entry))])}.`,
+      text: `There is no ${name}, but that name is given access by ${listed([...new Set(grants.map(each => each.entry))])}.`,
       advice: advised`Unless you are about to create it, remove that access${peer ? advised`: ${isthmus`unshare --peer ${peer}`}` : ' from these entries.'}`,
     }
   }

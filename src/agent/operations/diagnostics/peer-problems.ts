@@ -2,6 +2,7 @@
 import { X509Certificate } from 'node:crypto'
 import { type AdviceText, advised, isthmus, isthmusThere } from '../../../lib/text/advice.ts'
 import { sentence } from '../../../lib/text/sentence.ts'
+import { holdAdvice, holdCause } from '../../../mesh/peering/hold.ts'
 import { unexpectedName } from '../../../mesh/peering/partner-meta.ts'
 import type { PeeringHealth } from '../../../mesh/peering/peering-health.ts'
 import { type StoredPeering, type TrustBundle, hasEnded, isAway } from '../../../mesh/peering/peering.ts'
@@ -15,6 +16,11 @@ export function* peerProblems(peers: readonly PeerCondition[], facts: Facts): Ge
   for (const condition of peers) {
     const { peer } = condition
     const [stored, health] = [facts.scene.tables.peering(peer).value, facts.peerHealth.get(peer)]
+    if (stored?.hold && !hasEnded(stored)) {
+      const text = `${peer} is held, and its shares are closed to the new partner, because ${holdCause(stored)}.`
+      yield { kind: 'peer-held', severity: 'critical', peer, text, advice: holdAdvice(stored) }
+      continue
+    }
     if (condition.isGuest || !stored || !health) continue
     const link = { condition, stored, health, ...facts }
     for (const each of [ofCopy(link), ofName(link), ofStream(link) ?? ofTrust(link), ofGateways(condition)])
@@ -53,21 +59,17 @@ function ofCopy({ stored: { name }, health: { copy, isCopyActive } }: Link): Fou
   }
 }
 
-/** Reports an invitation that a cluster with another name has accepted. A cluster states its own name, so an impostor is not found. */
-function ofName({ stored, health, scene }: Link): Found | undefined {
+/** Reports an unexpected name that has caused no hold: it was no partner's when the peering was established. */
+function ofName({ stored, scene }: Link): Found | undefined {
   const { name } = stored
   const stated = unexpectedName(stored)
   if (stated === undefined || hasEnded(stored)) return undefined
   const isOther = stated !== name && scene.tables.peering(stated).value !== undefined
-  // After a mixed-up renewal, each name still has the CA roots of its own cluster. Swapped roots would make a renewal fail.
-  const isRenewal = isOther && health.refusedBundle?.cause === 'other-peer' && scene.tables.trustBundle(name).value !== undefined
   return {
     kind: 'peer-misnamed',
     severity: isOther ? 'critical' : 'warning',
     text: `The cluster that has accepted the invitation of ${name} calls itself ${stated}${isOther ? ', which is another partner' : ''}. It has the access of ${name}, and its services pass for those of ${name}.`,
-    advice: isRenewal
-      ? advised`Send each partner a new invitation of its own, which keeps the shares: ${isthmus`invite ${name} --renew`}, and ${isthmus`invite ${stated} --renew`}`
-      : advised`If it is the right one: ${isthmus`peering update --name ${name} --calls-itself=${stated}`}; otherwise invite both again after: ${isthmus`peering offboard --name ${name}`}`,
+    advice: advised`If it is the right one: ${isthmus`peering update --name ${name} --calls-itself=${stated}`}; otherwise send ${name} a new invitation: ${isthmus`invite ${name} --renew`}`,
   }
 }
 
@@ -81,6 +83,13 @@ function ofStream(link: Link): Found | undefined {
       severity: state !== 'TERMINATED' || isInUse(peer, scene.tables) ? 'critical' : 'warning',
       text: `The peering with ${peer} has ended, so no call passes: that side deleted it, or one side's keys were replaced or refused.`,
       advice: advised`If the partnership is over: ${isthmus`peering offboard --name ${peer}`}; otherwise ${renewal(link)}`,
+    }
+  if (health.refusal === 'held')
+    return {
+      kind: 'peer-held',
+      severity: 'critical',
+      text: `${peer} holds the peering until its operator confirms this cluster.`,
+      advice: 'Ask its operator; "isthmus status" there names the command.',
     }
   if (isAway(condition, scene.tables.trustBundle(peer).value)) return { kind: 'peer-silent', severity: 'critical', ...whyAway(link) }
   if (state !== 'ACTIVE' && stored.peerId)

@@ -53,7 +53,7 @@ export const subjects: readonly Subject[] = [
     group: 'peerings',
     isDeleted: ({ state }) => state === 'DELETING',
     value: stored => ({
-      ...only('id', 'state', 'meta', 'peerId', 'peerServerName', 'manualServerAddresses')(stored),
+      ...only('id', 'state', 'hold', 'meta', 'peerId', 'peerServerName', 'manualServerAddresses')(stored),
       ...(isObject(stored['guest']) && { Guest: guestCredentials(stored['guest'] as Guest) }),
     }),
   },

@@ -43,6 +43,8 @@ export const keys = {
   peeringSecrets: (peeringId: string) => `peering-secret/${part(peeringId)}`,
   /** -> the former and the refused keys of a peer (peering/peer-keys.ts). No table reads it, and a restore keeps it. */
   peerKeys: (peer: string) => `peer-keys/${peer}`,
+  /** -> the cluster that last had a peer's name (peering/name-owners.ts). No table reads it. It is restored with the shares. */
+  formerPeer: (peer: string) => `former-peer/${peer}`,
   /** -> TrustBundle. */
   trustBundle: (peer: string) => `trust-bundle/${peer}`,
   /**

@@ -11,7 +11,6 @@ import { visible } from '../../../lib/text/escaped-text.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../../lib/version.ts'
-import { asPeerName } from '../../../mesh/peering/partner-meta.ts'
 import { decodeInvitation, invitationsPath, type Invitation } from '../../../wire/sharing/invitation.ts'
 import { keyIdsOfBundle } from '../../../wire/peering/peer-keys.ts'
 import { sharesPath, shareStateOf } from '../../../wire/sharing/shares.ts'
@@ -26,7 +25,10 @@ import { readImports } from '../sharing/import-list.ts'
 interface AcceptFlags {
   name?: string
   renew?: boolean
+  invitedAs?: string | undefined
 }
+
+export const invitedAsFlag = ['--invited-as <name>', 'confirm that an invitation for this other name is meant for this cluster'] as const
 
 export function registerInvite(program: Command, context: CliContext): void {
   agentCommand<{ for?: string; renew?: boolean; newKeys?: boolean }>(
@@ -70,6 +72,7 @@ export function registerInvite(program: Command, context: CliContext): void {
     .argument('<file>', 'the invitation, or - for standard input')
     .option('--name <name>', 'your name for the partner; default: the name in the invitation')
     .option('--renew', 'let the inviter replace the present or former partner of that name, and get its shares')
+    .option(...invitedAsFlag)
 }
 
 function firewallText(invitation: string): string {
@@ -90,7 +93,7 @@ export async function readInvitation(file: string, context: CliContext): Promise
 export async function accept(
   call: Pick<AgentCall, 'client' | 'context' | 'sameAgent'>,
   invitation: Invitation,
-  { name = invitation.inviter, renew }: AcceptFlags,
+  { name = invitation.inviter, renew, invitedAs }: AcceptFlags,
 ): Promise<string> {
   const { client } = call
   const list = () => client.json('GET', '/v1/peerings')
@@ -117,8 +120,14 @@ export async function accept(
         `If you are sure that it comes from the same partner: isthmus accept FILE --name ${name} --renew`,
     )
   const path = apiPath('/v1/peering/*', name)
-  const body = { PeerName: name, PeeringToken: invitation.peeringToken }
-  const { Warnings, Commands, OtherName } = await client.json('POST', '/v1/peering/establish', { body }).catch(async (error: unknown) => {
+  const body = { PeerName: name, PeeringToken: invitation.peeringToken, InvitedAs: invitedAs }
+  const establish = (Inherit?: boolean) => client.json('POST', '/v1/peering/establish', { body: { ...body, Inherit } })
+  // An agent of 0.5.0 holds no peering, and refuses the field before it uses the invitation.
+  const established = establish(renew).catch((error: unknown) => {
+    if (!renew || statusOf(error) !== 400) throw error
+    return establish()
+  })
+  const { Warnings, Commands, OtherName, IsHeld } = await established.catch(async (error: unknown) => {
     if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
     // The confirmation of that clean-up would read as a success.
     client.accessHeaders.length = 0
@@ -126,18 +135,14 @@ export async function accept(
   })
   printWarnings(call, Warnings, Commands)
   if (OtherName) return `The invitation is accepted, as a second name for ${OtherName}.\nNext: isthmus status ${name}`
-  if (!(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE'))))
-    return `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
-  const { cluster, own, partner } = await demandAcceptedKeys(client, name)
-  const connected = `Connected to ${name}.${mixUpNote(invitation, cluster)}`
+  const unconnected = `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
+  if (IsHeld || !(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE')))) return unconnected
+  const { own, partner, isConnected } = await demandAcceptedKeys(client, name)
+  if (!isConnected) return unconnected
+  const connected = `Connected to ${name}.`
   if (renew && (await hasAccess(client, name).catch(() => false))) return `${connected}\nNext: isthmus status ${name}`
   const use = isKubernetesBuild(own) ? '--for YOUR_SERVICE' : '--listen PORT'
   return `${connected}\nNext: isthmus import SERVICE@${name} ${use}\n  or: ${shareStep(name, own, partner)}`
-}
-
-function mixUpNote({ inviter, invitee }: Invitation, cluster: string | undefined): string {
-  if (!invitee || !cluster || asPeerName(cluster) === invitee) return ''
-  return ` Warning: the invitation is for ${invitee}, but this cluster is ${cluster}. If it was not meant for you, share nothing, and tell ${inviter}.`
 }
 
 async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation): Promise<boolean> {
@@ -147,8 +152,11 @@ async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation):
   return keyIdsOfBundle(own).some(id => refusedKeys.includes(id))
 }
 
-/** A peering is ACTIVE even if one side refuses the other's keys, and then no call passes. Returns this cluster's name, and the versions of both sides. */
-async function demandAcceptedKeys(client: AgentClient, name: string): Promise<Record<'cluster' | 'own' | 'partner', string | undefined>> {
+/**
+ * A peering is ACTIVE even if one side refuses the other's keys, and then no call passes. Returns the versions of both sides, and whether
+ * the peering is still connected: the inviter may hold it once it has seen the keys.
+ */
+async function demandAcceptedKeys(client: AgentClient, name: string) {
   let status: Status | undefined
   let partner: PartnerStatus | undefined
   const refusal = () => partner?.Problems.find(each => each.Kind === 'trust-refused')
@@ -160,7 +168,7 @@ async function demandAcceptedKeys(client: AgentClient, name: string): Promise<Re
   }, 10_000)
   const found = refusal()
   if (found) throw new UserError(`The invitation is accepted, but no call can pass. ${visible(found.Text)}\n${found.Advice}`)
-  return { cluster: status?.Name, own: status?.Version, partner: partner?.Version }
+  return { own: status?.Version, partner: partner?.Version, isConnected: (partner?.State ?? 'connected') === 'connected' }
 }
 
 function shareStep(peer: string, ownVersion: string | undefined, peerVersion?: string): string {
@@ -180,6 +188,7 @@ function explain(error: unknown, { inviter, expiresAt }: Invitation): string {
     return `The invitation ${cause}. Ask ${inviter} for a new one.`
   }
   const { detail, body = messageOf(error) } = responseOf(error) ?? {}
+  if (hasReason(error, 'other-invitee')) return body
   if (!dialSteps.some(step => hasReason(error, step)))
     return `Error accepting the invitation: ${statusOf(error) === 403 ? messageOf(error) : body}`
   const ifWrong = ` If the address is wrong, ${inviter} corrects it with "isthmus up --public HOST:PORT", and invites you again.`

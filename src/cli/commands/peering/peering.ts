@@ -18,6 +18,7 @@ import { apiPath } from '../../../api-client/api-path.ts'
 import { offboardPath } from '../../../wire/sharing/access-report.ts'
 import { printRemoval, printWarnings } from '../../access-report.ts'
 import type { CliContext } from '../../context.ts'
+import { invitedAsFlag } from './invite.ts'
 import { registerPeeringLimit } from './peering-limit.ts'
 import { isMissing, KnownNames, printNotes } from '../../known-names.ts'
 import { type AgentClient, warnOf } from '../../../api-client/client.ts'
@@ -91,16 +92,22 @@ function registerOffboard(peering: Command, context: CliContext): void {
 }
 
 function registerUpdate(peering: Command, context: CliContext): void {
-  const what = "Keep a note on a partner, or confirm its cluster's name"
-  agentCommand<{ name?: string; note?: string; callsItself?: string }>(peering, 'update', what, context, async ({ client, flags }) => {
-    const [name, body] = [nameOf(flags), { Note: flags.note, CallsItself: flags.callsItself }]
-    if ((body.Note ?? body.CallsItself) === undefined) throw new UserError('Give --note or --calls-itself.')
+  interface Flags {
+    name?: string
+    note?: string
+    callsItself?: string
+    inherit?: boolean
+  }
+  agentCommand<Flags>(peering, 'update', 'Keep a note on a partner, or confirm a held one', context, async ({ client, flags }) => {
+    const [name, body] = [nameOf(flags), { Note: flags.note, CallsItself: flags.callsItself, Inherit: flags.inherit }]
+    if ((body.Note ?? body.CallsItself ?? body.Inherit) === undefined) throw new UserError('Give --note, --calls-itself or --inherit.')
     await doing(`updating ${name}`, client.call('PUT', fillPath('/v1/isthmus/partners/*', encodeURIComponent(name)), { body }))
     say(context, `Updated ${name}.`)
   })
     .option('--name <name>', 'name of the peering')
     .option('--note <text>', "up to 200 characters that status shows, such as a contact; '' removes it")
     .option('--calls-itself <name>', "the name that the partner's cluster has on purpose; '' accepts any")
+    .option('--inherit', 'give a held cluster or guest the shares and imports that another had under this name')
 }
 
 function registerGenerateToken(peering: Command, context: CliContext): void {
@@ -146,6 +153,7 @@ function registerEstablish(peering: Command, context: CliContext): void {
   interface Flags {
     name?: string
     peeringToken?: string
+    invitedAs?: string
     meta?: Record<string, string>
   }
   agentCommand<Flags>(peering, 'establish', 'Establish a peering with a token from the other cluster', context, async call => {
@@ -153,7 +161,7 @@ function registerEstablish(peering: Command, context: CliContext): void {
     const name = nameOf(flags)
     if (!flags.peeringToken) throw new UserError('Missing the required -peering-token flag')
     const token = (await readTextValue(flags.peeringToken, 'the peering token', context)).trim()
-    const body = { PeerName: name, PeeringToken: token, ...(flags.meta ? { Meta: flags.meta } : {}) }
+    const body = { PeerName: name, PeeringToken: token, InvitedAs: flags.invitedAs, ...(flags.meta ? { Meta: flags.meta } : {}) }
     const establishing = client.json('POST', '/v1/peering/establish', { body })
     const result = await doing(`establishing peering for ${name}`, establishing).catch((error: unknown) => {
       if (!isCutShort(token)) throw error
@@ -166,6 +174,7 @@ function registerEstablish(peering: Command, context: CliContext): void {
   })
     .option('--name <name>', 'name of the peering in this cluster')
     .option('--peering-token <token>', 'the token, @file, or - for standard input; other users can see arguments')
+    .option(...invitedAsFlag)
     .option('--meta <key=value>', 'metadata of the peering; repeatable', collectPairs)
 }
 
@@ -179,7 +188,7 @@ async function list({ client, flags, context }: { client: AgentClient; flags: { 
     .toSorted((a, b) => (a.Name < b.Name ? -1 : 1))
     .map(each => [
       each.Name,
-      each.IsGuest ? `${each.State} (guest)` : each.State,
+      `${each.State}${each.IsGuest ? ' (guest)' : ''}${each.Hold ? ' (held)' : ''}`,
       each.IsGuest ? '-' : String(each.StreamStatus.ImportedServices?.length ?? 0),
       each.IsGuest ? '-' : String(each.StreamStatus.ExportedServices?.length ?? 0),
       pairs(each.Meta).join(','),
@@ -242,8 +251,8 @@ function describe(peering: PeeringJson, sameAgent: string): string {
 }
 
 /** Warns if the peer has never connected. Only the cluster that redeemed the token can connect. */
-function waiting({ Name: name, State: state, PeerID: peerId }: PeeringJson, sameAgent: string): string[] {
-  if (state !== 'PENDING' || peerId) return []
+function waiting({ Name: name, State: state, PeerID: peerId, Hold: hold }: PeeringJson, sameAgent: string): string[] {
+  if (state !== 'PENDING' || peerId || hold) return []
   return [
     `waiting for the peer to connect: it has not connected since the token was generated, or since this agent started or restored a snapshot`,
     `if the peer has not redeemed the token, or redeemed one that is newer than the snapshot, generate a new one with: isthmus peering generate-token -name ${name}${sameAgent} and establish the peering there again`,

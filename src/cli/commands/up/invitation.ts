@@ -7,7 +7,7 @@ import { digest } from './installation.ts'
 import type { Phases, Up } from './step.ts'
 import { sudoAdvice } from './unit-environment.ts'
 
-export async function invitationStep({ host, flags, context, fail }: Up<{ accept?: string }>): Promise<Phases> {
+export async function invitationStep({ host, flags, context, fail }: Up<{ accept?: string; invitedAs?: string }>): Promise<Phases> {
   const onRefused = (error: unknown) => {
     const isUnreachable = dialSteps.some(step => hasReason(error, step))
     const advised = isUnreachable ? new UserError(messageOf(error) + sudoAdvice(context.env), 1, { cause: error }) : error
@@ -18,7 +18,7 @@ export async function invitationStep({ host, flags, context, fail }: Up<{ accept
   const acceptOnce = async () => {
     const id = digest(invitation.peeringToken)
     if (host.settings.accepted.includes(id)) return {}
-    const [result, ...advice] = (await accept({ client: host.client(), context, sameAgent: '' }, invitation, {})).split('\n')
+    const [result, ...advice] = (await accept({ client: host.client(), context, sameAgent: '' }, invitation, { invitedAs: flags.invitedAs })).split('\n')
     host.settings.accepted.push(id)
     host.save()
     // With a file, the advised `share` and `import` are not needed.

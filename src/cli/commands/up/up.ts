@@ -11,6 +11,7 @@ import { parseHostPort } from '../../address.ts'
 import { say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { printNotes } from '../../known-names.ts'
+import { invitedAsFlag } from '../peering/invite.ts'
 import { converge } from './converge.ts'
 import { dataDirFlag, demandRoot, findHost } from './find-host.ts'
 import { followedFileStep, unappliedExitCode } from './followed-file.ts'
@@ -33,6 +34,7 @@ import { ignoredVariables } from './unit-environment.ts'
 
 interface Flags extends SettingFlags, NotifyFlags {
   accept?: string
+  invitedAs?: string
   join?: string
   apply?: string | false
   dns?: boolean
@@ -62,6 +64,7 @@ export function registerUp(program: Command, context: CliContext): void {
     .option('--listen <[address:]port>', 'listen here for partners, if a web server or router forwards the public port', parseListenAddress)
     .option('--no-listen', 'listen on the public port again')
     .option('--accept <file>', "accept a partner's invitation; - for standard input")
+    .option(...invitedAsFlag)
     .option('--join <file>', 'become a further host of a cluster, with the file of "join-token create --host"; needs --bind')
     .option(
       '--apply <path>',

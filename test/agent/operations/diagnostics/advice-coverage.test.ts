@@ -9,7 +9,7 @@ const kinds = {
   withCommands: words(`
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
-    upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-misnamed peer-pending peer-silent share-down
+    upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-held peer-misnamed peer-pending peer-silent share-down
     share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-skipped file-waiting limit-reached restriction-open names-broken`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
@@ -118,7 +118,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'snapshot restore': 'a restore without the cluster key',
   },
   'share-notes': { gateway: 'a missing mesh gateway', 'guest update': 'an unknown caller of a guest' },
-  'establish-warnings': { 'peering delete': 'the advised command makes the second name work' },
+  'establish-warnings': { 'peering delete': 'the advised command makes the second name work', 'peering update': 'the advised command confirms the takeover' },
   'share-request': { intention: mention },
   share: { share: mention },
   import: { import: inError },

@@ -21,6 +21,7 @@ const table = `
   clock-skew           server  state   posted
   expired-early        server  state   posted
   peer-copied          server  state   posted
+  peer-held            server  state   posted
   peer-misnamed        server  state   posted
   certificate-expired  server  state   posted
   gateway-down         server  state   posted

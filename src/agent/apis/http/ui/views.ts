@@ -111,10 +111,11 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     needs: readsPeerings,
     isVolatile: true,
     read: ({ agent }, reads) =>
-      reads.read(agent.peerings.list()).map(({ name, state, isGuest, remote, streamStatus }) => ({
+      reads.read(agent.peerings.list()).map(({ name, state, isGuest, hold, remote, streamStatus }) => ({
         id: name,
         state,
         isGuest,
+        hold,
         datacenter: remote.datacenter,
         rttMs: streamStatus.rttMs,
         freshness: streamStatus.freshness,
@@ -131,7 +132,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
       // Pick the fields explicitly, because the stored peering has more than the API shows.
       const { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex } = peering
       const shown = { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex }
-      return { ...shown, isGuest: peering.isGuest }
+      return { ...shown, isGuest: peering.isGuest, hold: peering.hold }
     },
   },
   entries: {

@@ -7,7 +7,7 @@ import { visible } from '../../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { offboardPath } from '../../../../wire/sharing/access-report.ts'
 import type { GuestCertificate, GuestResult, GuestView } from '../../../../wire/sharing/guests.ts'
-import { printAccess, printRemoval } from '../../../access-report.ts'
+import { printAccess, printRemoval, printWarnings } from '../../../access-report.ts'
 import { agentCommand, checkFormat, collectTexts, commaSeparated, say, table, withFormat, type AgentCall } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
 import { printNotes } from '../../../known-names.ts'
@@ -98,7 +98,7 @@ async function write(call: AgentCall<Flags>, name: string, body: object, cas: nu
   const request = client.json('PUT', apiPath('/v1/isthmus/guests/:name', name), { query: { cas }, body })
   const result = await doing(`${cas === 0 ? 'creating' : 'updating'} the guest ${name}`, request)
   say(context, flags.format === 'json' ? JSON.stringify(result) : describe(result.Guest))
-  for (const warning of result.Warnings) context.stderr.write(`Warning: ${warning}\n`)
+  printWarnings(call, result.Warnings, result.Commands)
   if (result.Access) printAccess(call, [result.Access])
   if (cas !== 0 && result.Access?.IsEnforced === false) throw new UserError(notEnforced)
   return result

@@ -1,10 +1,11 @@
 /** /v1/isthmus/guests: partners who call with client certificates. A guest is deleted like a peering, or offboarded with its shares. */
-import { advised, isthmus } from '../../../../../lib/text/advice.ts'
+import { advised, commandsIn, isthmus, plainText } from '../../../../../lib/text/advice.ts'
 import { groupBy } from '../../../../../lib/collections/group-by.ts'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { hostPort } from '../../../../../lib/net/address.ts'
 import { wanAddress } from '../../../../../mesh/catalog/service.ts'
 import { Guest } from '../../../../../mesh/peering/guest.ts'
+import { holdText } from '../../../../../mesh/peering/hold.ts'
 import type { StoredPeering } from '../../../../../mesh/peering/peering.ts'
 import { sourceMeta } from '../../../../../mesh/sharing/claims.ts'
 import {
@@ -96,15 +97,19 @@ async function put(call: Call) {
     )
   await agent.peerings.putGuest(name, guest, casOf(call))
   const shares = sharesByPeer(call, [name]).get(name) ?? []
-  const inherited = isNew ? shares.filter(row => row.Exported).map(shareLine) : []
-  const view = viewOf(tables.peering(name).value!, shares, call)
+  const stored = tables.peering(name).value!
+  const earlier = isNew && !stored.hold ? shares.filter(row => row.Exported).map(shareLine) : []
+  const held = stored.hold ? [holdText(stored)] : []
+  const view = viewOf(stored, shares, call)
   const early = [...view.CAs, ...view.Callers.flatMap(each => each.Certificates)].filter(each => Date.parse(each.NotBefore) > Date.now())
   return json({
     Guest: view,
     Warnings: [
-      ...inherited.map(line => `an earlier share with the name ${name} applies to this guest: ${line}`),
+      ...held.map(plainText),
+      ...earlier.map(line => `an earlier share with the name ${name} applies to this guest: ${line}`),
       ...early.map(each => `the certificate ${each.Fingerprint} is refused until ${each.NotBefore}; the partner's clock may be ahead`),
     ],
+    Commands: commandsIn(...held),
     Access: await reportAccess(call, { concerned: { services: [], meshGateways: true } }),
   } satisfies GuestResult)
 }
@@ -132,7 +137,7 @@ async function convert(call: Call) {
       `the peer would inherit shares with a wildcard (${named.join('; ')}). They then apply to every service of the peer, and to tcp services here. Narrow them, or confirm with --accept-wildcards`,
     )
   }
-  const request = { peerName: name, ...(serverExternalAddresses && { serverExternalAddresses }) }
+  const request = { peerName: name, inherit: true, ...(serverExternalAddresses && { serverExternalAddresses }) }
   const PeeringToken = await call.agent.peerings.generateToken(request, { convertsGuest: true })
   const isThroughGateways = call.unfiltered.configEntry('mesh', 'mesh').value?.peering?.peerThroughMeshGateways
   const decoded = decodeToken(PeeringToken)

@@ -8,7 +8,7 @@ import { noAddress } from '../../../../../lib/net/address.ts'
 import { isHostOfUp } from '../../../../../mesh/catalog/single-host.ts'
 import { defaultPartition } from '../../../../../mesh/names/partition-name.ts'
 import { peerNamePattern } from '../../../../../mesh/names/service-name.ts'
-import { asPeerName, partnerMeta } from '../../../../../mesh/peering/partner-meta.ts'
+import { asPeerName, partnerMeta, statedName } from '../../../../../mesh/peering/partner-meta.ts'
 import {
   encodeInvitation,
   invitationsPath,
@@ -69,8 +69,13 @@ async function invite(call: Call) {
       `no keys of ${peerName} are on record, so none can be refused. Check the name, or leave out --new-keys and ask the partner to run: isthmus replace-keys`,
     )
   const refusesKeys = newKeys || known?.copy !== undefined
-  const meta = { [partnerMeta.callsItself]: peerName, ...call.unfiltered.peering(peerName).value?.meta }
-  const token = await peerings.generateToken({ peerName, meta, expiresAtMs: Date.parse(ExpiresAt) }, { refusesKeys })
+  const current = call.unfiltered.peering(peerName).value
+  // A peering that began with a plain token has no expected name yet. It gets the name that its cluster has stated so far.
+  const expected = current?.meta?.[partnerMeta.callsItself] ?? ((current && !current.hold && statedName(current)) || peerName)
+  const meta = { ...current?.meta, [partnerMeta.callsItself]: expected }
+  const request = { peerName, meta, expiresAtMs: Date.parse(ExpiresAt), inherit: renew || newKeys }
+  const token = await peerings.generateToken(request, { refusesKeys })
+  await peerings.update(peerName, { [partnerMeta.callsItself]: expected })
   // The shares of a replaced peering stay on purpose, so they are not reported as open access.
   currentActor()?.changes?.splice(0)
   const { refused = [] } = (await peerings.peerKeys.read(peerName)) ?? {}
@@ -103,9 +108,9 @@ async function forgetCopy({ agent, rest, query }: Call) {
 }
 
 async function updatePartner({ agent, rest, body }: Call) {
-  const { note, callsItself } = decodeBody(body, PartnerUpdate, { prefix: 'Request decode failed' })
+  const { note, callsItself, inherit } = decodeBody(body, PartnerUpdate, { prefix: 'Request decode failed' })
   const changes = { [partnerMeta.note]: note, [partnerMeta.callsItself]: callsItself && asPeerName(callsItself) }
-  if (await agent.peerings.updateMeta(rest.toLowerCase(), changes)) return json({})
+  if (await agent.peerings.update(rest.toLowerCase(), changes, inherit)) return json({})
   throw new MeshError('not-found', `there is no partner ${JSON.stringify(rest)}; "isthmus status" lists them`)
 }
 
@@ -142,9 +147,10 @@ export const forgetCopyRoute = route('DELETE', '/v1/isthmus/copies/*', {
 })
 
 export const updatePartnerRoute = route('PUT', '/v1/isthmus/partners/*', {
+  scope: 'partition',
   atLeader: true,
   needs: permission('peering', 'write'),
   body: PartnerUpdate,
-  what: "sets a partner's note, or the name that its cluster is expected to have",
+  what: "sets a partner's note, or the name that its cluster is expected to have, or confirms a held partner",
   handler: updatePartner,
 })

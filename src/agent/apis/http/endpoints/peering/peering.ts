@@ -40,11 +40,11 @@ async function token(call: Call) {
   return json({ PeeringToken: peeringToken }, noteHeader(notes))
 }
 
-/** Warns if the peering is already in use: a new token renews it, and any cluster that has the token can replace the peer. */
+/** Warns if the peering is already in use: a new token renews it, and any cluster that redeems the token ends the peer's stream. */
 function inUseNotes(peering: Peering | undefined): string[] {
   if (peering?.state !== 'ACTIVE' && peering?.state !== 'FAILING') return []
   return [
-    `this peering is ${peering.state} already, and the token renews it. Another cluster that establishes with the token takes the place of the peer, with its exports and intentions: for another cluster, choose another name`,
+    `this peering is ${peering.state} already, and the token renews it. Another cluster that establishes with the token disconnects the peer, and gets its shares only once you confirm that: for another cluster, choose another name`,
   ]
 }
 
@@ -57,6 +57,8 @@ async function establish(call: Call) {
     peerName: request.peerName,
     peeringToken: /ISTHMUS\s/.test(request.peeringToken) ? decodeInvitation(request.peeringToken).peeringToken : request.peeringToken,
     meta: request.meta ?? undefined,
+    invitedAs: request.invitedAs,
+    inherit: request.inherit,
   })
   // `accept` reads the status next, which must not show the problems of the former stream.
   call.agent.traffic.refresh()
@@ -66,6 +68,7 @@ async function establish(call: Call) {
     Warnings: warnings.length > 0 ? warnings.map(plainText) : undefined,
     Commands: commandsIn(...warnings),
     OtherName: issuer.otherName,
+    IsHeld: call.unfiltered.peering(request.peerName).value?.hold && true,
   } satisfies EstablishResult)
 }
 

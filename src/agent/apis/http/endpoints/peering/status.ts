@@ -54,7 +54,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   const partner = async (name: string): Promise<PartnerStatus> => {
     const peering = agent.peerings.read(name).value
     const bundle = unfiltered.trustBundle(name).value
-    const State = peering ? (isAway(peering, bundle) ? 'disconnected' : partnerStateOf(peering)) : 'absent'
+    const State = peering ? (isAway(peering, bundle) && !peering.hold ? 'disconnected' : partnerStateOf(peering)) : 'absent'
     const lastCall = (isInbound: boolean, services: string[], remote: string) => {
       const calls = lastCalls.get(peering?.id ?? '') ?? []
       const found = calls.filter(
@@ -91,7 +91,8 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       Expiries: await expiriesOf(unfiltered.peering(name).value, call),
       Problems: ofPeers.get(name) ?? [],
       Warnings: [
-        ...(peering?.warnings ?? []),
+        // A hold is among the problems.
+        ...(State === 'held' ? [] : (peering?.warnings ?? [])),
         ...new Set(shares.get(name)?.flatMap(row => (row.State === 'active' && unserved.get(row.Service)) || [])),
       ],
     }

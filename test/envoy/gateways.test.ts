@@ -224,6 +224,7 @@ t.test('an ingress gateway reaches services behind a terminating gateway', { ski
     send({ port, path, ca: root, servername: 'billing.ingress.consul', headers: { host: `billing.ingress.consul:${port}` } })
   const seen = await until('a request crosses', async () => (await ask()).seen)
   t.match(seen, { app: 'billing', headers: { host: 'localhost', 'x-via': 'ingress', 'x-forwarded-client-cert': /svc\/entry/ } })
+  t.notMatch(seen.headers['x-forwarded-client-cert'], /Cert=|Chain=/, "the caller's certificate stays in the mesh")
   for (const path of ['/admin', '//admin']) t.equal((await ask(path)).status, 403, path)
   t.equal(await exchange(tcp, 'x'), 'X')
 
@@ -242,6 +243,12 @@ t.test('an ingress gateway reaches services behind a terminating gateway', { ski
   t.equal((await ask()).status, 200, 'the intentions of one service are not those of the other')
   await write({ Kind: 'terminating-gateway', Name: 'exit', Services: [{ ...link, SNI: 'other.example.com' }] })
   t.ok(await until('a server with another name is refused', async () => (await ask()).status === 503))
+  const local = await mint.leaf(ca, { san: 'DNS:localhost' })
+  await outside('billing', 'localhost', createHttpsServer({ cert: local.certPem, key: local.keyPem }, echo('local')))
+  await write({ Kind: 'terminating-gateway', Name: 'exit', Services: [{ ...link, SNI: '' }] })
+  await until('without SNI, the registered host is accepted', async () => (await ask()).seen?.app === 'local')
+  await outside('billing', 'localhost', createHttpsServer({ cert: server!.certPem, key: server!.keyPem }, echo('other')))
+  t.ok(await until('and another name is refused', async () => (await ask()).status === 503))
   t.same(await Promise.all(envoys.map(each => each.count('update_rejected'))), [0, 0])
   await write(
     { Kind: 'service-intentions', Name: 'db', Sources: [{ Name: 'entry', Action: 'allow' }] },

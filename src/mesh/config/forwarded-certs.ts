@@ -1,10 +1,12 @@
 /** Whether the X-Forwarded-Client-Cert that a service's app gets contains the caller's certificates, which add about 2 kB to each request. */
 
-/** The key in the `Meta` of service-defaults. The certificates are left out if its value is `false`. */
+/** The key in the `Meta` of service-defaults. Its value is `true` or `false`. */
 export const forwardCertsMeta = 'isthmus-forward-certs'
 
-export function omitsCerts(defaults: { meta?: Readonly<Record<string, string>> | undefined } | undefined): boolean {
-  return defaults?.meta?.[forwardCertsMeta] === 'false'
+/** A service outside the mesh gets the certificates only if the key says so. */
+export function omitsCerts(defaults: { meta?: Readonly<Record<string, string>> | undefined } | undefined, isOutside = false): boolean {
+  const value = defaults?.meta?.[forwardCertsMeta]
+  return isOutside ? value !== 'true' : value === 'false'
 }
 
 /** Returns `meta` with this choice, or unchanged if there is none. */

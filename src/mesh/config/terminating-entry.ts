@@ -34,16 +34,3 @@ export function* terminatingProblems({ services }: TerminatingGateway): Iterable
     }
   }
 }
-
-/** The number of warnings is limited, because all warnings of an entry are sent in one response header. */
-const maxNotes = 5
-
-export function terminatingNotes({ services }: TerminatingGateway): string[] {
-  return (services ?? [])
-    .filter(({ caFile, sni }) => caFile && !sni)
-    .slice(0, maxNotes)
-    .map(
-      ({ name }) =>
-        `Services[${JSON.stringify(name)}] has no SNI, so any certificate that CAFile has signed is accepted: set SNI to the name in the certificate`,
-    )
-}

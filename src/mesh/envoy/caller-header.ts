@@ -14,13 +14,11 @@ const gatewaysOf = ({ trustDomain, partition }: Self) => `spiffe://${realmOf(tru
 
 /**
  * Returns header matchers for requests that need no script: the header has only Envoy's own element, or its last element names a mesh
- * gateway of this partition. RBAC denies certificates that imitate such a gateway.
+ * gateway of this partition and may keep its certificates. RBAC denies certificates that imitate such a gateway.
  */
 export function truthfulHeaders(self: Self): Json[] {
-  return [
-    { name: callerHeader, string_match: { contains: ',' }, invert_match: true },
-    { name: callerHeader, string_match: { suffix: `;URI=${gatewaysOf(self)}${self.datacenter}` } },
-  ]
+  const isOwn = { name: callerHeader, string_match: { contains: ',' }, invert_match: true }
+  return self.omitsCerts ? [isOwn] : [isOwn, { name: callerHeader, string_match: { suffix: `;URI=${gatewaysOf(self)}${self.datacenter}` } }]
 }
 
 /**
@@ -29,13 +27,15 @@ export function truthfulHeaders(self: Self): Json[] {
  */
 export function removingForgedCallers(script: string, self: Self): string {
   return `${script}
-local gateways, go_on = ${JSON.stringify(gatewaysOf(self))}, envoy_on_request
+local gateways, omits_certs, go_on = ${JSON.stringify(gatewaysOf(self))}, ${self.omitsCerts === true}, envoy_on_request
 
 function envoy_on_request(request)
   local tls, headers = request:streamInfo():downstreamSslConnection(), request:headers()
   if (tls:uriSanPeerCertificate()[1] or ''):sub(1, #gateways) ~= gateways then
     local own = (',' .. (headers:get('${callerHeader}') or '')):match('^.*,(By=[^,;]*;Hash=' .. tls:sha256PeerCertificateDigest() .. '.*)')
     if own then headers:replace('${callerHeader}', own) else headers:remove('${callerHeader}') end
+  elseif omits_certs and headers:get('${callerHeader}') then
+    headers:replace('${callerHeader}', (headers:get('${callerHeader}'):gsub(';Cert="[^"]*"', ''):gsub(';Chain="[^"]*"', '')))
   end
   go_on(request)
 end

@@ -1,4 +1,5 @@
 /** An Envoy as a terminating gateway: a filter chain for each server name of a linked service, with the certificate and the intentions of that service. */
+import { compareText } from '../../lib/collections/order.ts'
 import type { SidecarPlan, UpstreamPlan } from '../plan/plan.ts'
 import { isHttp2, isHttpLike } from '../config/protocol.ts'
 import type { Endpoint, LinkedService } from '../snapshot/snapshot.ts'
@@ -31,7 +32,8 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
         ...(!keepsHost && endpoints.some(hasName) && { auto_host_rewrite: true }),
         hash_policy: balance?.hashPolicies.map(hashPolicyOf),
       }
-      const cluster = clusters.outside(service, upstream.resource, endpoints, tlsOf(resource), resource)
+      const tls = tlsOf(resource, endpoints)
+      const cluster = clusters.outside(service, upstream.resource, endpoints, tls, JSON.stringify(tls))
       const chain = callers.chain({
         cluster,
         routes: sni,
@@ -58,13 +60,16 @@ function endpointsOf({ endpoints, resource }: UpstreamPlan): readonly Endpoint[]
   return first === undefined ? endpoints : endpoints.filter(({ address }) => address === first.address)
 }
 
-function tlsOf({ tls, self: { protocol } }: LinkedService): Json | undefined {
+/** Without the link's SNI, the certificate must name one of the instances, because a cluster has one TLS context for all of them. */
+function tlsOf({ tls, self: { protocol } }: LinkedService, endpoints: readonly Endpoint[]): Json | undefined {
   if (tls === undefined) return undefined
-  const { caFile, certFile, keyFile, sni = '' } = tls
-  const isAddress = isIpAddress(sni)
-  const names = sni === '' ? [] : [{ san_type: isAddress ? 'IP_ADDRESS' : 'DNS', matcher: { exact: sni } }]
+  const { caFile, certFile, keyFile, sni } = tls
+  const hosts = sni ? [sni] : [...new Set(endpoints.map(each => each.address.toLowerCase()))].sort(compareText)
+  // Envoy would accept any name if the list were empty.
+  const [first = 'no-instance.invalid', ...others] = hosts
+  const names = [first, ...others].map(host => ({ san_type: isIpAddress(host) ? 'IP_ADDRESS' : 'DNS', matcher: { exact: host } }))
   return extension('tls', 'transport_sockets.tls.v3.UpstreamTlsContext', {
-    sni: isAddress ? undefined : sni,
+    sni: others.length > 0 || isIpAddress(first) ? undefined : first,
     common_tls_context: {
       tls_params: { tls_maximum_protocol_version: 'TLSv1_3' },
       alpn_protocols: isHttp2(protocol) ? ['h2'] : isHttpLike(protocol) ? ['http/1.1'] : [],

@@ -14,7 +14,6 @@ import { meshTlsNotes } from '../config/mesh-tls.ts'
 import { metricsKeys } from '../config/metrics-settings.ts'
 import { quotaText } from '../config/quotas.ts'
 import type { ServiceRouter } from '../config/routing-entry.ts'
-import { terminatingNotes } from '../config/terminating-entry.ts'
 import { shortTimeoutNotes } from './timeout-notes.ts'
 import { numberOf, outageToleranceKey } from '../config/proxy-settings.ts'
 import { reverseKey } from '../peering/peer-way.ts'
@@ -64,7 +63,6 @@ function* envoyNotes(entry: ConfigEntry): Iterable<string> {
 }
 
 function notesByKind(entry: ConfigEntry): string[] {
-  if (entry.kind === 'terminating-gateway') return terminatingNotes(entry)
   if (entry.kind === 'mesh') return [...meshTlsNotes(entry), ...notesOfRows(meshNotes(entry))]
   if (entry.kind === 'service-intentions')
     return [...(entry.meta?.[auditMeta] === 'true' ? [auditNote(entry.name)] : []), ...intentionNameNotes(entry)]

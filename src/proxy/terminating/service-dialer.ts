@@ -18,6 +18,9 @@ import type { OutsideDialer } from '../upstream/upstream-dialer.ts'
 
 type Tls = NonNullable<LinkedService['tls']>
 
+/** `hostName` is the name that the instance has registered, if its address comes from DNS. */
+export type ResolvedEndpoint = Endpoint & { hostName?: string | undefined }
+
 const rereadMs = 1000
 
 export class ServiceDialer implements OutsideDialer {
@@ -49,28 +52,28 @@ export class ServiceDialer implements OutsideDialer {
     if (tls) this.#context(tls)
   }
 
-  async dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>> {
+  async dial(endpoint: ResolvedEndpoint, timeoutMs: number): Promise<Dialed<Socket>> {
     const dialed = await (this.#tls ? this.#dialTls(endpoint, this.#tls, timeoutMs) : dialPlain(endpoint, timeoutMs))
     if (dialed.ok) keepAlive(dialed.stream, true)
     else
       this.#onFailure(
         `cannot reach ${this.#service} at ${hostPort(endpoint.address, endpoint.port)}: ${dialed.tlsFault?.text ?? dialed.cause ?? dialed.reset}`,
       )
-    if (!dialed.ok && !this.#tls?.sni) this.#onUnreached(endpoint.address)
+    if (!dialed.ok && !this.#tls) this.#onUnreached(endpoint.address)
     return dialed
   }
 
-  #dialTls(endpoint: Endpoint, tls: Tls, timeoutMs: number): Promise<Dialed<Socket>> | Dialed<Socket> {
+  #dialTls(endpoint: ResolvedEndpoint, tls: Tls, timeoutMs: number): Promise<Dialed<Socket>> | Dialed<Socket> {
     const secureContext = this.#context(tls)
     if (secureContext === undefined)
       return { ok: false, reason: 'refused', reset: 'remote connection failure', cause: 'unusable TLS files' }
-    const { sni = '' } = tls
+    const name = tls.sni || (endpoint.hostName ?? endpoint.address)
     return dialPublicTls(endpoint, timeoutMs, {
       secureContext,
       // RFC 6066 3 allows no address as a server name.
-      ...(sni !== '' && isIP(sni) === 0 && { servername: sni }),
+      ...(isIP(name) === 0 && { servername: name }),
       ...(this.#alpn.length > 0 && { ALPNProtocols: this.#alpn }),
-      checkServerIdentity: (_host, certificate) => (sni === '' ? undefined : checkServerIdentity(sni, certificate)),
+      checkServerIdentity: (_host, certificate) => checkServerIdentity(name, certificate),
     })
   }
 

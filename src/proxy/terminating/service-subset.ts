@@ -23,6 +23,7 @@ import { isUnreached } from '../telemetry/call-facts.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import { Upstream, type UpstreamParts } from '../upstream/upstream.ts'
+import type { ResolvedEndpoint } from './service-dialer.ts'
 
 export interface SubsetOptions extends UpstreamParts {
   dnsServers: readonly string[]
@@ -148,8 +149,9 @@ export class ServiceSubset implements OutsideService {
     this.isResolved = [...this.#hosts.values()].every(({ addresses }) => addresses !== undefined)
     if (!this.isResolved) return
     const healthy = this.#instances.flatMap(instance => {
-      const addresses = this.#hosts.get(nameOf(instance) ?? '')?.addresses
-      return addresses?.map(address => ({ ...instance, id: `${instance.id}/${address}`, address })) ?? [instance]
+      const hostName = nameOf(instance)
+      const addresses = this.#hosts.get(hostName ?? '')?.addresses
+      return addresses?.map((address): ResolvedEndpoint => ({ ...instance, id: `${instance.id}/${address}`, address, hostName })) ?? [instance]
     })
     const all = [...this.#plan.endpoints.filter(each => !each.healthy), ...healthy]
     const [name = ''] = this.#hosts.keys()

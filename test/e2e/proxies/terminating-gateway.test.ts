@@ -291,6 +291,26 @@ t.test('TLS to a service verifies its authority and name, and shows the client c
   await fails('ERR_TLS_CERT_ALTNAME_INVALID')
 })
 
+t.test("without SNI, the certificate must name the instance's host", async t => {
+  const root = await mint.root('public')
+  const server = await mint.leaf(root, { san: 'DNS:secure.test' })
+  const files = { cert: server.certPem, key: server.keyPem }
+  const https = createHttpsServer(files, ({ socket, headers }, response) =>
+    response.end(`${String((socket as TLSSocket).servername)} ${/Cert=|Chain=/.test(String(headers['x-forwarded-client-cert']))}`),
+  )
+  const port = await listen(https)
+  await register('secure', 'secure', 'first.test', port)
+  await link({ Name: 'secure', CAFile: root.certPath })
+  const isRefused = async () => (await call(ports.secure, '/')).status === 503
+  const refusal = new RegExp(`cannot reach secure at 127.0.0.1:${port}: [^"]*ALTNAME`)
+  await until('a certificate for another name is refused', async () => (await isRefused()) && refusal.test(log()))
+  await register('secure', 'secure', 'secure.test', port)
+  await until('the host is verified', async () => (await call(ports.secure, '/')).status === 200)
+  t.equal((await call(ports.secure, '/')).text, 'secure.test false', "the service gets its name as SNI, and no caller's certificate")
+  await register('secure', 'secure', '127.0.0.1', await listen(createHttpsServer(files, app('other'))))
+  await until('an address that the certificate lacks is refused', isRefused)
+})
+
 t.test('a request fails over when the gateway reaches no instance', async t => {
   const [closed] = (await freePorts(1)) as [number]
   await register('later', 'later', '127.0.0.1', closed)

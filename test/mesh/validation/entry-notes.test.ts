@@ -43,14 +43,6 @@ t.test('settings that change nothing are named with what is so instead', t => {
       { Kind: 'service-intentions', Name: 'a', Sources: ['web@east', 'peer:east/web', 'web '].map(Name => ({ Name, Action: 'deny' })) },
       [/^the source "web@east" .* matches no caller of a peer/, /^the source "peer:east\/web" /, /^"web " .* does not match "web"$/],
     ],
-    [
-      {
-        Kind: 'terminating-gateway',
-        Name: 'a',
-        Services: [{ Name: 'c', CAFile: '/c' }, { Name: 'd', CAFile: '/d', SNI: 'd' }, { Name: '*' }],
-      },
-      [/^Services\["c"\] has no SNI, so any certificate/],
-    ],
     [{ Kind: 'service-intentions', Name: 'a@west', Sources: [{ Name: 'b', Peer: 'east', Action: 'deny' }] }, [/^"a@west" is treated as/]],
     [{ Kind: 'ingress-gateway', Name: 'a' }, []],
     [{ Kind: 'http-route', Name: 'a', Rules: [{ Filters: { RetryFilter: { RetryOn: ['envoy-ratelimited'] } } }] }, [/^RetryOn envoy-/]],

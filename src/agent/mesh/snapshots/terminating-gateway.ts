@@ -5,6 +5,7 @@
  */
 import { hostPort } from '../../../lib/net/address.ts'
 import { aggregateStatus } from '../../../mesh/catalog/check.ts'
+import { omitsCerts } from '../../../mesh/config/forwarded-certs.ts'
 import type { TerminatingLink } from '../../../mesh/config/terminating-entry.ts'
 import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
@@ -93,8 +94,9 @@ function asSidecarOf(
   // The gateway drains only in maintenance mode. If a service has no healthy instance, draining would not help, because the other gateways
   // have none either.
   const draining = aggregateStatus(gateway.checks) === 'maintenance'
+  const defaults = builder.read(context.tables.configEntry('service-defaults', service))
   return {
-    self: { ...self, kind: 'terminating-gateway', expose: [], exposedChecks: undefined, draining },
+    self: { ...self, kind: 'terminating-gateway', expose: [], exposedChecks: undefined, draining, omitsCerts: omitsCerts(defaults, true) },
     others: resources.filter(each => each.kind !== 'self'),
   }
 }

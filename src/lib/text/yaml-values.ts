@@ -18,7 +18,7 @@ const limits = {
 const falseLineBreak = /[\r\v\f\x85\u2028\u2029](?=[ \t]*\S)/
 
 export interface YamlValues {
-  /** Every scalar is a string, so quotes make no difference. */
+  /** Every scalar is a string, except that a missing value, `null` and `~` are null. */
   value: unknown
   /** Returns the line of the value at `path`, or of its `key`. For one that is missing, it is that of the nearest value around it. */
   lineOf: (path: readonly PropertyKey[], key?: string) => number
@@ -75,7 +75,6 @@ function compose(tokens: CST.Token[], length: number): (Document | undefined)[] 
   }
 }
 
-/** `null` and `~` become empty values, so that they never count as a name or as an absent key. */
 function valuesOf(document: Document, mistake: (offset: number, message: string) => Error): unknown {
   const { isAlias, isMap, isNode, isScalar, isSeq } = loadYaml()
   const anchors = new Map<string, { node: Node; size: number }>()
@@ -91,7 +90,7 @@ function valuesOf(document: Document, mistake: (offset: number, message: string)
     // The library ignores an unknown tag, and would read `!env HOST` as `HOST`.
     if (node.tag?.startsWith('!')) throw refusal(`remove the tag ${node.tag}, or put quotes around a value that begins with !`)
     if (isScalar(node)) {
-      if (node.type === 'PLAIN' && /^(?:~|null|Null|NULL)$/.test(node.source!)) node.value = ''
+      if (node.type === 'PLAIN' && /^(?:|~|null|Null|NULL)$/.test(node.source!)) node.value = null
       return node.source?.length ?? 0
     }
     if (isSeq(node)) return node.items.reduce((sum: number, item) => sum + sizeOf(item), 0)

@@ -5,7 +5,7 @@ import type { ProxyConfig } from '../catalog/service.ts'
 import type { ServiceDefaults } from '../config/config-entry.ts'
 import { forwardCertsMeta, withForwardCerts } from '../config/forwarded-certs.ts'
 import { isHttpLike } from '../config/protocol.ts'
-import { derivedHostMeta, hostHeaderMeta, neverDerived } from '../match/host-rewrite.ts'
+import { withHostHeader } from '../match/host-rewrite.ts'
 import { isSameName } from '../names/service-name.ts'
 import { defaultsOf } from '../sharing/share-members.ts'
 import type { PeerCaller, ShareEntries, ShareEntry, ShareTerms } from '../sharing/shares.ts'
@@ -32,7 +32,7 @@ export function shareApp(
   // An app that already gets requests may rely on the certificates, so only a new one loses them by default.
   const getsRequests = isHttpLike(entries.protocol(shared.service)) && (shared.before !== undefined || shared.hasOtherInstances === true)
   const isNew = isHttpLike(protocol) && !getsRequests && stored.meta?.[forwardCertsMeta] === undefined
-  const meta = withForwardCerts(withHost(stored.meta ?? {}, shared, terms.hostHeader), terms.forwardCerts ?? (isNew ? false : undefined))
+  const meta = withForwardCerts(withHostHeader(stored.meta ?? {}, terms.hostHeader), terms.forwardCerts ?? (isNew ? false : undefined))
   const defaults = { ...stored, protocol, meta: Object.keys(meta).length > 0 ? meta : undefined }
   const isApp = (name: string) => isSameName(name, shared.service)
   const changed: ShareEntries = {
@@ -49,14 +49,4 @@ export function hasMoved({ app, before }: SharedApp): boolean {
   if (before?.localServiceAddress !== app.address || appPortOf(before) !== port) return true
   const former = registeredUrl(before)
   return former !== undefined && former.site !== site
-}
-
-function withHost(meta: Record<string, string>, shared: SharedApp, given: string | undefined): Record<string, string> {
-  const { [hostHeaderMeta]: present, [derivedHostMeta]: derived, ...others } = meta
-  if (given !== undefined) return given ? { ...others, [hostHeaderMeta]: given } : { ...others, [derivedHostMeta]: neverDerived }
-  // An app that stays where it is gets no Host that it lacked, because its callers may rely on their own.
-  const followsUrl = present ? present === derived : derived !== neverDerived && hasMoved(shared)
-  if (!followsUrl) return meta
-  const { site } = parseAppUrl(shared.app.url)
-  return site ? { ...others, [hostHeaderMeta]: site, [derivedHostMeta]: site } : others
 }

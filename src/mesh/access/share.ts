@@ -10,7 +10,7 @@ import { isInAuditMode } from '../authorization/intention-sources.ts'
 import { ExportedServices, ServiceDefaults } from '../config/config-entry.ts'
 import { IntentionSource, ServiceIntentions, type Permission } from '../config/intention-entry.ts'
 import { withForwardCerts } from '../config/forwarded-certs.ts'
-import { hostHeaderMeta, derivedHostMeta, neverDerived } from '../match/host-rewrite.ts'
+import { withHostHeader } from '../match/host-rewrite.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import { neverExported } from '../routing/exported.ts'
 import { isOfCommand, withCommandsNeed } from '../sharing/claims.ts'
@@ -131,12 +131,6 @@ function withSettings(entries: ShareEntries, service: string, { hostHeader, forw
   const before = entry.meta ?? {}
   const meta = withForwardCerts(withHostHeader(before, hostHeader), forwardCerts)
   return isSameJson(meta, before) ? [] : [{ ...entry, meta: Object.keys(meta).length > 0 ? meta : undefined }]
-}
-
-function withHostHeader(meta: Record<string, string>, hostHeader: string | undefined): Record<string, string> {
-  const { [hostHeaderMeta]: present = '', [derivedHostMeta]: derived, ...others } = meta
-  if (hostHeader === undefined || (hostHeader === present && derived !== present)) return meta
-  return hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : { ...others, ...(derived && { [derivedHostMeta]: neverDerived }) }
 }
 
 /**

@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { hostPort } from '../../lib/net/address.ts'
+import { isHostHeader } from '../match/host-rewrite.ts'
 import { nameKey } from '../names/service-name.ts'
 import { type AppUrl, parseAppUrl } from './app-url.ts'
 import type { ProxyConfig, Upstream } from './service.ts'
@@ -79,6 +80,17 @@ export function appTlsOf(proxy: ProxyConfig): { port: number; serverName: string
 /** Returns undefined for the service `host`, and for a new app until its first share is committed. */
 export function appPortOf(proxy: ProxyConfig): number | undefined {
   return proxy.localServicePort || registeredUrl(proxy)?.port
+}
+
+/**
+ * Returns the settings that keep callers to the site of an app of `share --app`; `chosen` is the result of `hostHeaderOf`. A site's name is
+ * fixed, whereas a machine's name may have the caller's port.
+ */
+export function appHostOf(proxy: ProxyConfig, chosen: string | undefined): { hostHeader?: string; appHost?: string; isOnlyHost?: true } {
+  const address = shownAppUrl(proxy, 'http')?.split('//')[1]
+  if (chosen === '' || address === undefined) return {}
+  const hostHeader = chosen ?? registeredUrl(proxy)?.site
+  return { ...(hostHeader ? { hostHeader } : { appHost: isHostHeader(address) ? address : 'localhost' }), isOnlyHost: true }
 }
 
 /** Returns the app's address for display. `protocol` is that of its service. */

@@ -6,6 +6,7 @@ import { compareText } from '../../lib/collections/order.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { allowedNames } from './allowed-names.ts'
+import { forwardedHostHeaders } from '../match/host-rewrite.ts'
 import { calledRules } from './called-names.ts'
 import { callerHeader, removingForgedCallers, truthfulHeaders } from './caller-header.ts'
 import type { Configuration } from './configuration.ts'
@@ -130,8 +131,9 @@ export class Callers {
   }
 
   #forHost(): Json[] {
-    const { hostHeader } = this.#plan.self
-    return hostHeader === undefined ? [] : [hostFilter(hostHeader)]
+    const { hostHeader, appHost } = this.#plan.self
+    const host = hostHeader ?? appHost
+    return host === undefined ? [] : [hostFilter(host)]
   }
 
   get #hasPeers(): boolean {
@@ -170,7 +172,7 @@ export class Callers {
       [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: this.#rules(judged) } }),
       ...limits.ofRoute(judged),
     })
-    const common = { route, request_headers_to_remove: self.hidesClientCert ? [callerHeader] : [] }
+    const common = { route, request_headers_to_remove: [...(self.hidesClientCert ? [callerHeader] : []), ...(self.isOnlyHost ? forwardedHostHeaders : [])] }
     const plain = { ...common, typed_per_filter_config: rules('plain') }
     const unusual = { ...common, match: anyPath, typed_per_filter_config: { ...scriptOfRoute(this.#script()), ...rules('unusual') } }
     const logins = closingLogins(self.protocol, unusual).slice(0, -1)

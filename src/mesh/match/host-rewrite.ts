@@ -10,11 +10,15 @@ import { removeSecureFlags, restoreCookieDomains, type CookieHead } from './cook
 export const hostHeaderMeta = 'isthmus-host-header'
 
 /**
- * The key in the same `Meta` that repeats a Host which `share --app` has derived from the app's URL. Only such a Host follows the app. The
- * value `neverDerived` records that the operator has chosen the caller's Host.
+ * The key in the same `Meta` whose value `neverDerived` lets an app of `share --app` get its caller's Host. Any other value marks an equal
+ * `hostHeaderMeta` as copied from the app's URL, and not chosen.
  */
 export const derivedHostMeta = 'isthmus-derived-host'
-export const neverDerived = '-'
+const neverDerived = '-'
+/** The value of `--host-header` that removes the operator's choice. */
+export const defaultHost = '@default'
+/** Rails and others prefer these headers to Host, so a caller could choose another site with them. CGI and PHP read `_` and `.` as `-`. */
+export const forwardedHostHeaders = ['forwarded', ...['-', '_', '.'].flatMap(a => ['-', '_', '.'].map(b => `x${a}forwarded${b}host`))]
 export const foreignHost = 'cross-origin.invalid'
 /** These name the page that has sent a request. */
 export const pageHeaders = ['origin', 'referer'] as const
@@ -61,10 +65,30 @@ export function isHostHeader(value: string): boolean {
   return value.length <= 261 && /^(?:[\w.-]+|\[[\da-f:.]+\])(?::\d{1,5})?$/i.test(value)
 }
 
-export function hostHeaderOf(defaults: { meta?: Readonly<Record<string, string>> | undefined } | undefined): string | undefined {
-  const host = defaults?.meta?.[hostHeaderMeta]
-  return host !== undefined && isHostHeader(host) ? host : undefined
+type Meta = Readonly<Record<string, string>>
+
+/** Returns the Host that the operator has chosen for a service. The empty string stands for the caller's Host. */
+export function hostHeaderOf(defaults: { meta?: Meta | undefined } | undefined): string | undefined {
+  const { [hostHeaderMeta]: host, [derivedHostMeta]: derived } = defaults?.meta ?? {}
+  if (host !== undefined && host !== derived && isHostHeader(host)) return host
+  return derived === neverDerived ? '' : undefined
 }
+
+/** Returns `meta` with this value of `--host-header`, or unchanged if there is none. */
+export function withHostHeader(meta: Meta, hostHeader: string | undefined): Meta {
+  if (hostHeader === undefined) return meta
+  const { [hostHeaderMeta]: _host, [derivedHostMeta]: _derived, ...others } = meta
+  if (hostHeader === defaultHost) return others
+  return hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : { ...others, [derivedHostMeta]: neverDerived }
+}
+
+/** Returns the caller's Host if it differs from `appHost` only in its port, which signed URLs and the app's links need. Otherwise `appHost`. */
+export function hostForApp(head: AddressedHead, appHost: string): string {
+  const asked = head.authority ?? head.get('host') ?? ''
+  return hostName(asked) === hostName(appHost) ? asked : appHost
+}
+
+const hostName = (host: string) => host.replace(/:\d{1,5}$/, '').toLowerCase()
 
 /** Returns the original host, which the caller must pass to `restoreHost`. */
 export function rewriteHost(head: AddressedHead, host: string): string {
@@ -77,11 +101,6 @@ export function rewriteHost(head: AddressedHead, host: string): string {
   // An app would join the original port to the new host, and `restoreHost` would not recognize that URL.
   if (head.get('x-forwarded-port') === (/:(\d+)$/.exec(asked)?.[1] ?? '443')) head.remove('x-forwarded-port')
   return asked
-}
-
-/** Rails and others prefer these headers to Host, so a caller could choose another site with them. */
-export function removeForwardedHosts(head: Head): void {
-  for (const name of ['x-forwarded-host', 'x_forwarded_host', 'forwarded']) head.remove(name)
 }
 
 /**

@@ -48,7 +48,7 @@ export interface ShareTerms {
   replaceRequests?: boolean | undefined
   /** Members (instances that peers call by their own names) to export in addition to the current ones. */
   members?: string[] | undefined
-  /** Host header for all callers of the service, so `replace` keeps it. The empty string removes it. */
+  /** Host header for all callers of the service, so `replace` keeps it. The empty string stands for the caller's own. */
   hostHeader?: string | undefined
   /** Whether the app gets its callers' certificates (config/forwarded-certs.ts). This also applies to all callers. */
   forwardCerts?: boolean | undefined

@@ -84,7 +84,9 @@ export const Self = z.object({
   isManaged: z.boolean().optional(),
   /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
   hostHeader: z.string().optional(),
-  /** True if the app must get no other host than `hostHeader`, also in forwarding headers. */
+  /** Set instead of `hostHeader` if a Host that differs only in its port is passed on. */
+  appHost: z.string().optional(),
+  /** True if the app must get no other host, also in forwarding headers. */
   isOnlyHost: z.boolean().optional(),
   expose: z.array(ExposePath).default([]),
   /** Set for `Expose.Checks`. These paths are open only to the addresses of the agent. */

@@ -27,7 +27,7 @@ import {
   rewriteHost,
   restoreScheme,
   upgradeScheme,
-  removeForwardedHosts,
+  forwardedHostHeaders, hostForApp,
 } from '../../mesh/match/host-rewrite.ts'
 
 export interface InboundRequestOptions<Pool> {
@@ -94,10 +94,11 @@ export class InboundRequest<Pool> implements RequestAuthorization {
       this.head = asSent(this.head)
       downgradeDestination(head)
     }
-    if (self.hostHeader !== undefined) {
+    const host = self.hostHeader ?? self.appHost
+    if (host !== undefined) {
       this.head = asSent(this.head)
-      this.rewritten = { host: self.hostHeader, asked: rewriteHost(head, self.hostHeader) }
-      if (self.isOnlyHost) removeForwardedHosts(head)
+      this.rewritten = { host, asked: rewriteHost(head, self.hostHeader ?? hostForApp(head, host)) }
+      if (self.isOnlyHost) for (const name of forwardedHostHeaders) head.remove(name)
       return refused
     }
     if (outside?.host === undefined) return refused
@@ -109,8 +110,9 @@ export class InboundRequest<Pool> implements RequestAuthorization {
 
   /** Fails a retry if the app's Host has been set meanwhile, because the former one could select another site of a moved app's server. */
   protected staleHost(): ConnectFailure | undefined {
-    const { hostHeader } = this.options.binding().plan.self
-    return hostHeader === undefined || hostHeader === this.rewritten?.host ? undefined : { reset: 'remote connection failure' }
+    const { self } = this.options.binding().plan
+    const host = self.hostHeader ?? self.appHost
+    return host === undefined || host === this.rewritten?.host ? undefined : { reset: 'remote connection failure' }
   }
 
   private enterQuotas(head: HttpFacts): Refused | undefined {
@@ -145,8 +147,9 @@ export class InboundRequest<Pool> implements RequestAuthorization {
 
   private endAtApp(outcome: Outcome): void {
     const { record, options } = this
-    const asked = this.rewritten?.asked ?? this.plaintextHost
-    if (outcome.source === 'app') options.connection.recorder.noteAppStatus(asked ?? record.authority, outcome.status, asked !== undefined)
+    const host = this.rewritten ? undefined : (this.plaintextHost ?? record.authority)
+    const isTranslated = (this.rewritten ?? this.plaintextHost) !== undefined
+    if (outcome.source === 'app') options.connection.recorder.noteAppStatus(host, outcome.status, isTranslated)
     else if (outcome.source !== 'downstream' && outcome.reason === 'timeout') record.cause = appTimeoutCause(this.attempts)
     else if (outcome.reason === 'remote connection failure') record.cause = options.dialer?.lastCause
     record.end(outcome)

@@ -16,11 +16,11 @@ export class HostRefusals {
   #runLength = 0
   #runEndMs = 0
 
-  /** `host` is the Host that the caller sent. `isTranslated` is true if the sidecar has replaced it, or has added TLS. */
-  note(host: string, status: number, isTranslated: boolean): void {
+  /** `host` is the caller's Host, unless the sidecar has replaced it. `isTranslated` is true if it has done that, or has added TLS. */
+  note(host: string | undefined, status: number, isTranslated: boolean): void {
     this.#runLength = isTranslated && status === 400 ? this.#runLength + 1 : 0
     if (this.#runLength > 0) this.#runEndMs = performance.now()
-    if (host === this.#lastAccepted) return
+    if (host === undefined || host === this.#lastAccepted) return
     if (!isHostRefusal(status)) {
       if (this.#accepted.size < limits.hosts) this.#accepted.add(host.slice(0, limits.nameLength))
       this.#lastAccepted = host

@@ -119,7 +119,7 @@ export class Recorder {
     return waiting.get(upstream) ?? waiting.set(upstream, new WaitingRequests()).get(upstream)!
   }
 
-  noteAppStatus(host: string, status: number, isTranslated: boolean): void {
+  noteAppStatus(host: string | undefined, status: number, isTranslated: boolean): void {
     this.#options.metrics.hostRefusals.note(host, status, isTranslated)
   }
 

@@ -104,7 +104,7 @@ export interface ShareRow {
   PeerLimits: string
   /** The members of the service that are exported to the peer. They have no rows of their own. */
   Members?: string[] | undefined
-  /** The Host that the app gets from all callers. */
+  /** The Host that the operator has chosen for all callers. The empty string stands for the caller's own. */
   HostHeader?: string | undefined
   /** The sameness group that the intention names instead of the peer. For an export without an intention, the one that it names. */
   Group?: string | undefined

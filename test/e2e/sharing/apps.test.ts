@@ -154,7 +154,25 @@ await t.test('a port refuses foreign web pages', async t => {
   await acme.run(`import api@vendor --listen ${apiPort}`)
   t.equal((await post()).status, 200, 'an allowed site passes, also after a repeated import')
   const headers = { host: 'api.vendor.example', 'user-agent': 'Mozilla/5.0' }
-  t.match((await call(apiPort, '/', { headers })).json, { host: 'api.vendor.example', 'x-isthmus-partner': 'globex' }, 'and so does --host')
+  t.match((await call(apiPort, '/', { headers })).json, { 'x-isthmus-partner': 'globex' }, 'and so does --host')
+})
+
+await t.test('a caller chooses the site of an app only if the operator allows that', async t => {
+  const headers = { host: 'hr.example', 'x-forwarded-host': 'hr.example', 'x.forwarded_host': 'hr.example' }
+  const other = await call(apiPort, '/', { headers })
+  t.equal(other.json.host, `localhost:${oldApp}`, 'the app gets the host of its address')
+  t.notMatch(other.text, 'hr.example', 'no forwarding header names the other site')
+  t.equal(other.headers.location, 'https://hr.example/next', "a redirect leads back to the caller's host")
+  const own = { host: `localhost:${apiPort}` }
+  t.equal((await call(apiPort, '/', { headers: own })).json.host, own.host, 'the same name keeps its port')
+  t.notMatch((await call(apiPort, 'http://hr.example/', { headers: own })).text, 'hr.example', 'an absolute target chooses no site')
+  const choose = (value: string) =>
+    vendor.client.api('PUT', '/v1/isthmus/shares', { Services: ['api'], Callers: ['host@globex'], HostHeader: value })
+  const gets = (host: string) => until(`the app gets ${host}`, async () => (await call(apiPort, '/', { headers })).json?.host === host)
+  t.match((await choose('')).text, 'Host header as the caller sends it', 'the diff shows the choice')
+  await gets('hr.example')
+  await choose('@default')
+  await gets(`localhost:${oldApp}`)
 })
 
 await t.test('the refusal of a login by form post advises a command that admits it', async t => {

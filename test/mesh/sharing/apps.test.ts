@@ -5,11 +5,11 @@ import { definitionOf } from '../../../src/agent/operations/apps/managed-service
 import { appOf } from '../../../src/agent/mesh/snapshots/sidecar.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 import { parseAppUrl } from '../../../src/mesh/catalog/app-url.ts'
-import { withChange } from '../../../src/mesh/catalog/managed-service.ts'
+import { appHostOf, withChange } from '../../../src/mesh/catalog/managed-service.ts'
 import { ProxyConfig } from '../../../src/mesh/catalog/service.ts'
 import { shareApp } from '../../../src/mesh/access/share-app.ts'
 import { forwardCertsMeta, omitsCerts } from '../../../src/mesh/config/forwarded-certs.ts'
-import { hostHeaderOf, isHostHeader } from '../../../src/mesh/match/host-rewrite.ts'
+import { hostForApp, hostHeaderOf, isHostHeader } from '../../../src/mesh/match/host-rewrite.ts'
 import { runSeed, seeded } from '../../support/seeded.ts'
 
 t.test('an address has a protocol, a port, and perhaps a site', async t => {
@@ -69,26 +69,42 @@ t.test('any text is refused with a code, or parses to a URL that means the same'
   t.strictSame(wrong, [])
 })
 
-/** Runs commands of the form `URL [HOST]`, and returns the Host that the app gets afterwards. */
-function hostAfter(commands: string[], before?: ProxyConfig) {
-  let defaults: any
+/** Runs commands of the form `URL [HOST]`, and returns the Host that the app then gets from a caller who sends `asked`. */
+function hostAfter(commands: string[], { asked = 'other.test', meta = {}, before = ProxyConfig.parse({}) } = {}) {
+  let defaults: any = { meta }
   for (const [url, hostHeader] of commands.map(each => each.split(' '))) {
     const app = { url: url!, address: parseAppUrl(url!).host }
     const entries = { partition: 'default', defaults: () => defaults, protocol: () => 'tcp', intentions: () => undefined } as any
     ;[defaults] = shareApp(entries, { service: 'wiki', app, before }, [], { hostHeader })
-    before = withChange(ProxyConfig.parse({}), { app })
+    before = withChange(before, { app })
   }
-  return hostHeaderOf(defaults)
+  const { hostHeader, appHost } = appHostOf(before, hostHeaderOf(defaults))
+  return hostHeader ?? (appHost ? hostForApp({ authority: asked } as any, appHost) : asked)
 }
 
-t.test('only a derived Host follows its app', async t => {
-  t.equal(hostAfter(['http://a.test', 'https://b.test']), 'b.test', 'to another site')
-  t.equal(hostAfter(['http://a.test', 'http://b:8080']), undefined, 'to a port')
-  t.equal(hostAfter(['http://b:8080', 'http://a.test']), 'a.test', 'from a port')
+t.test('an app gets the host of its address, unless the operator has chosen another', async t => {
+  t.equal(hostAfter(['8080']), 'localhost:8080', 'a port')
+  t.equal(hostAfter(['http://a.test', 'https://b.test']), 'b.test', 'after a move to another site')
+  t.equal(hostAfter(['http://a.test', 'http://b:8080']), 'b:8080', 'after a move to a port')
   t.equal(hostAfter(['http://a.test a.test', 'http://b:8080']), 'a.test', 'a given one stays, even if it equals the site')
-  t.equal(hostAfter(['http://a.test ', 'http://b.test']), undefined, "so does the choice of the caller's Host")
-  const earlier = ProxyConfig.parse({ localServiceAddress: 'a.test', localServicePort: 80 })
-  t.equal(hostAfter(['http://a.test', 'http://a.test'], earlier), undefined, 'an app of an earlier release gets none while it stays')
+  t.equal(hostAfter(['http://a.test ', 'http://b.test']), 'other.test', "so does the choice of the caller's Host")
+  t.equal(hostAfter(['http://a.test ', 'http://b.test @default']), 'b.test', 'until it is undone')
+})
+
+t.test("only a caller's Host with the app's name keeps its port", async t => {
+  t.equal(hostAfter(['8080'], { asked: 'LocalHost:9000' }), 'LocalHost:9000', 'the same name')
+  t.equal(hostAfter(['http://[::1]:8080'], { asked: '[::1]:9000' }), '[::1]:9000', 'the same IPv6 address')
+  for (const asked of ['', 'localhost.', 'hr.localhost:8080', 'localhost:80@hr', 'localhost:1:2', 'localhost:80,hr'])
+    t.equal(hostAfter(['8080'], { asked }), 'localhost:8080', JSON.stringify(asked))
+  t.equal(hostAfter(['https://a.test'], { asked: 'a.test:9000' }), 'a.test', 'a site has a fixed port')
+})
+
+t.test('a stored app gets the host of its address too', async t => {
+  const before = ProxyConfig.parse({ localServiceAddress: '10.0.0.5', localServicePort: 8080 })
+  t.equal(hostAfter([], { before }), '10.0.0.5:8080', 'one without a URL')
+  t.equal(hostAfter([], { before, meta: { 'isthmus-derived-host': '-' } }), 'other.test', "unless it has chosen the caller's Host")
+  const meta = { 'isthmus-host-header': 'a.test', 'isthmus-derived-host': 'a.test' }
+  t.equal(hostAfter(['http://b.test'], { meta }), 'b.test', 'a Host that was copied from the URL follows the app')
 })
 
 t.test('no field that an earlier release reads has the port of an https app', async t => {

@@ -8,7 +8,7 @@ import type { ProxyConfig } from '../../../mesh/catalog/service.ts'
 import { hostService, isManaged } from '../../../mesh/catalog/single-host.ts'
 import { ServiceDefaults } from '../../../mesh/config/config-entry.ts'
 import { forwardCertsMeta } from '../../../mesh/config/forwarded-certs.ts'
-import { derivedHostMeta, hostHeaderMeta, hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
+import { derivedHostMeta, hostHeaderMeta } from '../../../mesh/match/host-rewrite.ts'
 import { isSameName, sidecarId } from '../../../mesh/names/service-name.ts'
 import { consumersIn } from '../../../mesh/routing/exported.ts'
 import type { PeerCaller, ShareEntries, ShareEntry, ShareTerms } from '../../../mesh/sharing/shares.ts'
@@ -71,8 +71,6 @@ export function commitAppShare(
         'conflict',
         `${service} also runs on ${other}, and all its instances speak ${entries.protocol(service)}. Choose another name, or remove that app first.`,
       )
-    if (other && terms.hostHeader === undefined && hostHeaderOf(next[0]) !== hostHeaderOf(entries.defaults(service)))
-      throw new MeshError('conflict', `${service} also runs on ${other}, and all its instances get one Host. Choose it with --host-header.`)
     return next
   }
   return configEntries

@@ -49,7 +49,7 @@ function settingsOf(entry: EntryOf<'service-defaults' | 'service-resolver'>): st
   if (entry.kind === 'service-defaults')
     return [
       `protocol ${entry.protocol || 'tcp'}`,
-      ...(hostHeaderOf(entry) ? [`Host header ${hostHeaderOf(entry)}, for all callers`] : []),
+      ...(hostHeaderOf(entry) === undefined ? [] : [`Host header ${hostHeaderOf(entry) || 'as the caller sends it'}, for all callers`]),
       ...(omitsCerts(entry) ? ['x-forwarded-client-cert without certificates'] : []),
     ]
   const { redirect, subsets = {} } = entry

@@ -5,7 +5,7 @@
 import { MeshError } from '../../../lib/errors.ts'
 import type { PeerCaller, ShareTerms } from '../../../mesh/sharing/shares.ts'
 import { parseServiceName } from '../../../mesh/explain/why-report.ts'
-import { isHostHeader } from '../../../mesh/match/host-rewrite.ts'
+import { defaultHost, isHostHeader } from '../../../mesh/match/host-rewrite.ts'
 import { isHttpLike } from '../../../mesh/config/protocol.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { guestHostProblem } from '../../../mesh/names/guest-names.ts'
@@ -38,7 +38,7 @@ export function readShareRequest(request: ShareTerms & { services: string[]; cal
   if (members.length > 0 && (services.length > 1 || services[0] === '*'))
     throw badRequest('members belong to one service: share it separately')
   if (members.length > maxMembers) throw badRequest(`share at most ${maxMembers} members at a time; a further command adds to them`)
-  if (hostHeader && !isHostHeader(hostHeader))
+  if (hostHeader && hostHeader !== defaultHost && !isHostHeader(hostHeader))
     throw badRequest(`${JSON.stringify(hostHeader)} is not a Host header: write HOST or HOST:PORT, such as localhost:8000`)
   if (hostHeader && services.includes('*')) throw badRequest('a Host header belongs to a service: name it')
   if (request.forwardCerts !== undefined && services.includes('*')) throw badRequest('forwarded certificates belong to a service: name it')
@@ -57,7 +57,7 @@ export function demandHttp(
   if (tcp === undefined) return
   if (paths.length + methods.length > 0)
     throw badRequest(`paths and methods need an HTTP service, and ${tcp} is tcp: ${remedy}, or share it separately`)
-  if (hostHeader) throw badRequest(`a Host header needs an HTTP service, and ${tcp} is tcp: ${remedy}`)
+  if (hostHeader && hostHeader !== defaultHost) throw badRequest(`a Host header needs an HTTP service, and ${tcp} is tcp: ${remedy}`)
   if (forwardCerts) throw badRequest(`forwarded certificates need an HTTP service, and ${tcp} is tcp: ${remedy}`)
 }
 

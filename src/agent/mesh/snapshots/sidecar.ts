@@ -7,7 +7,7 @@ import { exposedAddress, exposedPaths } from '../../../mesh/catalog/exposed-chec
 import { permittedPaths } from '../../../mesh/acl/defaults-permissions.ts'
 import { aggregateStatus } from '../../../mesh/catalog/check.ts'
 import { clientOnlyId } from '../../../mesh/catalog/client-only.ts'
-import { registeredUrl, appTlsOf } from '../../../mesh/catalog/managed-service.ts'
+import { appHostOf, registeredUrl, appTlsOf } from '../../../mesh/catalog/managed-service.ts'
 import { Node } from '../../../mesh/catalog/node.ts'
 import { isManaged, isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../../mesh/config/metrics-settings.ts'
@@ -101,6 +101,11 @@ export function addClientOnly(instance: CheckServiceNode, builder: SnapshotBuild
   addUpstreams(instance, builder, context)
 }
 
+function hostOf(sidecar: NodeService, chosen: string | undefined): Pick<Self, 'hostHeader' | 'appHost' | 'isOnlyHost'> {
+  if (isManaged(sidecar) || registeredUrl(sidecar.proxy)) return appHostOf(sidecar.proxy, chosen)
+  return chosen ? { hostHeader: chosen } : {}
+}
+
 function sidecarSelf(
   instance: CheckServiceNode,
   service: string,
@@ -143,8 +148,7 @@ function sidecarSelf(
     lanNamesOnWan: false,
     app: appOf(instance.service, defaults?.meta?.[sourceAddressMeta]),
     ...(isManaged(instance.service) && { isManaged: true }),
-    ...(hostHeaderOf(defaults) && { hostHeader: hostHeaderOf(defaults) }),
-    ...(hostHeaderOf(defaults) && registeredUrl(instance.service.proxy) && { isOnlyHost: true }),
+    ...hostOf(instance.service, hostHeaderOf(defaults)),
     ...(omitsCerts(defaults) && { omitsCerts: true }),
     ...(othersIpv6Ports.length > 0 && { othersIpv6Ports }),
     expose,

@@ -42,7 +42,8 @@ function parsedBy<In, Out>(schema: z.ZodType<In>, parse: (value: In) => Out) {
 
 const mapping = <Shape extends z.ZodRawShape>(shape: Shape) => z.strictObject(shape, `use the keys ${Object.keys(shape).join(', ')}`)
 const listOf = <Item>(item: z.ZodType<Item>) => z.array(item, 'write a list, or [] for none')
-const text = z.string('write one value').min(1, 'write a value')
+const textOrEmpty = z.string({ error: ({ input }) => (input === null ? 'write a value' : 'write one value') })
+const text = textOrEmpty.min(1, 'write a value')
 const count = text.regex(/^\d{1,15}$/, 'write a whole number').transform(Number)
 const yesOrNo = z.enum(['true', 'false'], 'write true or false').transform(value => value === 'true')
 // An empty list of paths would allow every request.
@@ -131,7 +132,7 @@ const appItem = parsedBy(
     app: parsedBy(text, url => parseAppUrl(url, { isLenient: true })).optional(),
     'app-ca': parsedBy(text, caFileNamed).optional(),
     'app-server-name': parsedBy(text, parseServerName).optional(),
-    'host-header': text.refine(isHostHeader, 'write HOST or HOST:PORT').optional(),
+    'host-header': textOrEmpty.refine(value => value === '' || isHostHeader(value), `write HOST or HOST:PORT, or "" for the caller's`).optional(),
     'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
     'forward-certs': yesOrNo.optional(),
     shares: listOf(shareItem),

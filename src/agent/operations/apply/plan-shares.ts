@@ -2,6 +2,7 @@
 import { groupBy } from '../../../lib/collections/group-by.ts'
 import { isLoopbackHost } from '../../../lib/net/address.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
+import { defaultHost } from '../../../mesh/match/host-rewrite.ts'
 import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
 import { hostSource } from '../../../mesh/catalog/source-address.ts'
 import { type Applied, partsOfShareKey, peerOf, serviceOf, shareKey } from '../../../mesh/apply/applied-files.ts'
@@ -181,11 +182,11 @@ function urlOf({ situation: { open, node } }: Draft, name: string): string | und
 
 /** The operation keeps an omitted setting, so one that has left the file is set to its default. */
 function withResets({ settings }: AppItem, formerKeys: readonly string[]): AppSettings {
-  const { site = '', host = '' } = settings.URL ? parseAppUrl(settings.URL) : {}
+  const { host = '' } = settings.URL ? parseAppUrl(settings.URL) : {}
   return {
     ...settings,
     ServerName: settings.ServerName ?? (formerKeys.includes('ServerName') ? '' : undefined),
-    HostHeader: settings.HostHeader ?? (formerKeys.includes('HostHeader') ? site : undefined),
+    HostHeader: settings.HostHeader ?? (formerKeys.includes('HostHeader') ? defaultHost : undefined),
     ForwardCerts: settings.ForwardCerts ?? (formerKeys.includes('ForwardCerts') ? false : undefined),
     SourceAddress: settings.SourceAddress ?? (formerKeys.includes('SourceAddress') && isLoopbackHost(host) ? hostSource : undefined),
   }

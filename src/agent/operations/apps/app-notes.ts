@@ -1,7 +1,7 @@
 /** Describes a shared app to the operator: its lines in a diff, and the warnings about its address. */
 import { hash, X509Certificate } from 'node:crypto'
 import { coversAddress } from '../../../lib/dial/listeners.ts'
-import { hostPort, isLoopbackHost } from '../../../lib/net/address.ts'
+import { isLoopbackHost } from '../../../lib/net/address.ts'
 import { certificateBlocks } from '../../../lib/tls/pem.ts'
 import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
 import { type App, portLine, registeredTrust, shownAppUrl } from '../../../mesh/catalog/managed-service.ts'
@@ -29,12 +29,10 @@ function shownCertificates(pems: string): string {
   return `${length} certificates, digest ${hash('sha256', pems).slice(0, 12)}`
 }
 
-/** `local` lists the app's addresses on this host, and `host` is the Host that the app gets. */
+/** `local` lists the app's addresses on this host, and `host` is the result of `hostHeaderOf`. */
 export function* appNotes(app: App, local: readonly string[], host: string | undefined, managed: ManagedServices): Generator<string> {
-  const { scheme, protocol, port, site, host: name } = parseAppUrl(app.url)
-  if (protocol !== 'tcp' && host === undefined && (local.length === 0 || site))
-    yield `the partner chooses the Host header, and so can reach every site that ${hostPort(name, port)} serves; to allow only one, add: --host-header ${site ?? 'NAME'}`
-  if (site && host !== undefined && host !== site) yield `the app gets the Host ${host} from --host-header, and not ${site}`
+  const { scheme, port, site } = parseAppUrl(app.url)
+  if (site && host && host !== site) yield `the app gets the Host ${host} from --host-header, and not ${site}`
   for (const each of managed.proxyOf(hostService)?.upstreams ?? [])
     if (each.localBindPort === port && addressesOf(each).some(bound => local.some(address => coversAddress(bound, address))))
       yield `${portLine(each)}, so this share lets the partner call that service in your name`

@@ -12,7 +12,6 @@ import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { appTlsAdvice, lateFault, clientCertificateFault, type TlsFault } from '../../../lib/dial/tls-fault.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { hostPort } from '../../../lib/net/address.ts'
-import { isOwnAddress } from '../../../lib/net/own-addresses.ts'
 import { withTrust } from '../../../lib/tls/tls-trust.ts'
 import type { AppUrl } from '../../../mesh/catalog/app-url.ts'
 import { hostSource } from '../../../mesh/catalog/source-address.ts'
@@ -91,12 +90,7 @@ async function probeProtocol(socket: Socket, app: AppTarget, url: AppUrl, host: 
   const refused = databaseRefusal.exec(reply ?? '')?.[1]?.split('. ')[0]
   if (refused) return [`the database at ${at} refuses this host, so the partner cannot log in yet: ${refused}`]
   const isRedirected = !app.tls && /^HTTP\/1\.. 30.*\r\nlocation: https:\/\/[^/\r]+\/\r\n/is.test(reply ?? '')
-  if (isRedirected) return [`the app at ${at} redirects to HTTPS, where the partner cannot follow; share its https:// address instead`]
-  const server = host === undefined && isOwnAddress(app.address) && /\r\nserver: (nginx|apache|caddy)\b/i.exec(reply ?? '')?.[1]
-  if (!server) return []
-  return [
-    `the partner can choose any site of this ${server}, and its redirects may miss the partner's port; to prevent both, add: --host-header ${at.replace(/:80$/, '')}`,
-  ]
+  return isRedirected ? [`the app at ${at} redirects to HTTPS, where the partner cannot follow; share its https:// address instead`] : []
 }
 
 /** nginx completes the handshake without the client certificate that it demands, and refuses each request. */

@@ -46,6 +46,7 @@ function envoyLimit(advice: string, textOf: (proxy: NodeService, tables: Tables)
 }
 
 const rules: Rule[] = [
+  { affects: capabilities => lacks('partner-bounds')(capabilities) && !runsEnvoy(capabilities), find: outdatedProxy },
   { affects: lacks('quotas'), find: (proxy, tables) => skippedQuota(proxy, tables, false) },
   { affects: runsEnvoy, find: (proxy, tables) => skippedQuota(proxy, tables, true) },
   envoyLimit('Use a proxy of isthmus for exported services, or start Envoy with a shorter --drain-time-s.', (proxy, tables) => {
@@ -92,6 +93,15 @@ export function* capabilityProblems({ tables, heard }: TrafficScene, by: Authori
       if (isOnce) break
       reported.add(proxy.service)
     }
+  }
+}
+
+function outdatedProxy(proxy: NodeService): Found {
+  return {
+    kind: 'not-enforced',
+    severity: 'critical',
+    text: `Partners may reach more than was shared, because ${earlier(proxy)}.`,
+    advice: 'Upgrade and restart both; on a host of "isthmus up", repeat that command.',
   }
 }
 

@@ -119,7 +119,7 @@ export function registerShare(program: Command, context: CliContext): void {
       'also export these instances under their own names, such as kafka-0; comma-separated or repeated',
       commaSeparated,
     )
-    .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' removes it")
+    .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' sends the caller's, and @default undoes the choice")
     .option('--forward-certs', "put the caller's certificates into x-forwarded-client-cert, for all callers; about 2 kB a request")
     .option('--no-forward-certs', 'leave them out; the default for a new --app')
   withFormat(withQuotaFlags(share))
@@ -249,7 +249,7 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
     ...(Targets ? [`Calls to ${Service} can go to ${Targets.join(', ')}`] : []),
     ...(Resource ? [`${Service} for ${Caller}@${Peer} comes from Kubernetes: kubectl get ${Resource}`] : []),
     ...(Members ? [`Members of ${Service} for ${Peer}: ${Members.join(', ')}`] : []),
-    ...(HostHeader ? [`Host header of ${Service}: ${HostHeader}`] : []),
+    ...(HostHeader === undefined ? [] : [`Host header of ${Service}: ${HostHeader || 'as the caller sends it'}`]),
   ])
   for (const line of new Set(details)) say(context, line)
   const notes = rows.flatMap(({ Notes = [], Commands }) =>

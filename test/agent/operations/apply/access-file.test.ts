@@ -36,6 +36,11 @@ void t.test('an import lists the paths of form posts', async t => {
   await t.rejects(async () => parse(source.replace('/saml', 'saml')), /^f:1: .*one exact path/)
 })
 
+void t.test("an empty host-header in quotes chooses the caller's Host", async t => {
+  const { apps } = await parse('apps: [{ name: files, app: 9000, host-header: "", shares: [{ with: acme }] }]')
+  t.equal(apps[0]!.settings!.HostHeader, '')
+})
+
 void t.test('a mistake is named with its line', async t => {
   const mistakes: [string | RegExp, string, RegExp][] = [
     ['path:', 'paths:', /^f:6: unknown key "paths"; use the keys with, path/],
@@ -49,6 +54,7 @@ void t.test('a mistake is named with its line', async t => {
     ['/v1', '~', /^f:6: path: write a value/],
     ['[acme, globex]', 'null', /^f:5: with: write a value/],
     ['name: api', 'name: NULL', /^f:2: name: write a value/],
+    ['    shares:', '    host-header:\n    shares:', /^f:4: host-header: write a value/],
     ['30d', '30 days', /^f:7: for: .*no space, such as 12h or 30d$/],
     ['    shares:', '    app-ca: /dev/zero\n    shares:', /^f:4: app-ca: .*regular file/],
     ['[acme, globex]', '&all [acme, *all]', /^f:5: with its aliases expanded/],

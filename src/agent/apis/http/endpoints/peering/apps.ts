@@ -19,7 +19,7 @@ import { type ShareResult, sharesPath } from '../../../../../wire/sharing/shares
 import { appStatements, appNotes } from '../../../../operations/apps/app-notes.ts'
 import { type Probed, probeApp } from '../../../../operations/apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../../operations/apps/resolve-app.ts'
-import { namesFormat } from '../../../../state/catalog/open-store.ts'
+import { partnersFormat } from '../../../../state/catalog/open-store.ts'
 import { sourceAddressNotes } from '../../../../state/catalog/source-address-notes.ts'
 import { forgetApp, presentApp, sharedAs, otherHosts } from '../../../../mesh/sharing/apps.ts'
 import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
@@ -45,9 +45,9 @@ const shareStep = clusterStep(
     if (!request.dryRun) await demandConnectedSidecar(call, service)
     if (parseAppUrl(app.url).scheme === 'https') await demandCurrentSidecar(call, service, 'cannot reach an https:// app')
     if (needsPin) await demandCurrentSidecar(call, service, 'accepts no pinned certificate', 'pinned-apps')
-    const older = app.serverName ? call.agent.servers.olderThan(namesFormat) : []
+    const older = call.agent.servers.olderThan(partnersFormat)
     if (older.length > 0)
-      throw new MeshError('conflict', `The servers ${older.join(', ')} would ignore the server name; update them first.`)
+      throw new MeshError('conflict', `The servers ${older.join(', ')} would let partners choose the app's site; update them first.`)
     const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
     const { result, changes } = await putShare(call, { ...request, services: [service], hosted: { node, app } })
     const changed = new EntrySet(changes.map(each => each.after)).get('service-defaults', service)
@@ -91,7 +91,7 @@ async function put(call: LocalCall) {
     const planned = await store(true)
     if (app.serverName && planned.target.tls?.serverName !== app.serverName)
       throw new MeshError('conflict', 'The servers would ignore the server name; update them first.')
-    const { warnings, needsPin } = await probeApp(planned.target, url, planned.host).catch((error: unknown): Probed => {
+    const { warnings, needsPin } = await probeApp(planned.target, url, planned.host || url.site).catch((error: unknown): Probed => {
       if (!request.mayBeDown || !(error instanceof MeshError) || error.reason !== 'tcp') throw error
       return { warnings: [`nothing listens at ${url.url} yet, so calls to ${name} fail until the app has started`] }
     })

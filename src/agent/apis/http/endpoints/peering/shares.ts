@@ -3,6 +3,8 @@ import { addWarnings, advised, isthmus } from '../../../../../lib/text/advice.ts
 import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
 import { diffed, differences } from '../../../../../mesh/sharing/differences.ts'
 import { entryNotes } from '../../../../../mesh/validation/entry-notes.ts'
+import { defaultHost } from '../../../../../mesh/match/host-rewrite.ts'
+import { managedSidecars } from '../../../../state/catalog/pending-changes.ts'
 import { withChangedPeers } from '../../../../../mesh/config/changed-peers.ts'
 import { resumeAdvice, suspensionText, type Suspension } from '../../../../../mesh/sharing/suspension.ts'
 import { nameKey } from '../../../../../mesh/names/service-name.ts'
@@ -39,7 +41,10 @@ async function put(call: Call) {
 /** Runs the operation, and adds the warnings and the access report, which depend on the client's token and on the connected proxies. */
 export async function putShare(call: Call, request: Share): Promise<{ result: ShareResult; changes: ShareChange[] }> {
   const { dryRun, hosted } = request
-  const shared = await shareServices(request, sharingParts(call), permitOf(call))
+  // Only an app of `share --app` needs a stored choice to get its caller's Host.
+  const hasApp = () => hosted || request.services.some(each => managedSidecars(each, call.unfiltered).length > 0)
+  const hostHeader = request.hostHeader === '' && !hasApp() ? defaultHost : request.hostHeader
+  const shared = await shareServices({ ...request, hostHeader }, sharingParts(call), permitOf(call))
   const { services, callers, changes } = shared
   const result: ShareResult = {
     ...diffed(shared.differences),

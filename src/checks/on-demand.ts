@@ -4,7 +4,7 @@
  * connection succeeds.
  */
 import { tlsCause } from '../mesh/catalog/check-cause.ts'
-import { dialFromSource } from '../lib/dial/app.ts'
+import { dialApp, dialFromSource } from '../lib/dial/app.ts'
 import { coversAddress, recentListeners } from '../lib/dial/listeners.ts'
 import { ipv4Loopback } from '../lib/dial/loopback.ts'
 import { lateFault, type TlsFault } from '../lib/dial/tls-fault.ts'
@@ -51,7 +51,7 @@ const alertMs = 1000
 /** Probes an `https://` app with a handshake, because calls also fail if its certificate cannot be verified. */
 export async function probeTlsApp(proxy: ProxyConfig): Promise<Outcome> {
   const app = { address: proxy.localServiceAddress ?? ipv4Loopback, port: 0, sourceAddress: sourceAddressOf(proxy), tls: appTlsOf(proxy) }
-  const dialed = await dialFromSource(app, connectMs)
+  const dialed = await dialFromSource(app, at => dialApp(at, connectMs))
   const subject = `TLS connect ${registeredUrl(proxy)?.url}`
   const refused = (fault: TlsFault): Outcome => ({ status: 'critical', output: `${subject}: ${fault.text}`, cause: tlsCause(fault) })
   if (!dialed.ok)

@@ -3,6 +3,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { InvalidArgumentError, Option, type Command } from 'commander'
 import { apiPath } from '../api-client/api-path.ts'
 import { doing, hasReason } from '../api-client/errors.ts'
+import { ipv6Loopback } from '../lib/dial/loopback.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { ServiceSource } from '../registration/service-file.ts'
@@ -10,7 +11,7 @@ import { parsePort, type AgentCall } from './command.ts'
 import { editEntry } from './edit-entry.ts'
 import { withStartingAgent } from './process/absent-agent.ts'
 import { memberMeta } from '../mesh/names/service-name.ts'
-import { hostSource, isSourceAddress, sourceAddressKey, sourceAddressMeta } from '../mesh/catalog/source-address.ts'
+import { hostSource, isStatedSource, sourceAddressKey, sourceAddressMeta } from '../mesh/catalog/source-address.ts'
 import { hostSourceProblem, networkAddress } from '../lib/net/host-network.ts'
 import { demandHostSource } from '../registration/host-source-support.ts'
 
@@ -33,7 +34,7 @@ export function withJoinFlag(command: Command): Command {
 export function withServiceFlags(command: Command): Command {
   return withJoinFlag(command)
     .addOption(
-      new Option('--port <port>', 'with --as: register an instance whose app listens on this port of 127.0.0.1 or ::1')
+      new Option('--port <port>', 'with --as: register an instance whose app listens on this port of 127.0.0.1')
         .argParser(parsePort)
         .conflicts('service'),
     )
@@ -48,13 +49,13 @@ export function withServiceFlags(command: Command): Command {
     .option('--member <name>', 'with --port: the name of this instance for "isthmus share --members", such as kafka-0')
     .option(
       '--source-address <address>',
-      `with --port: connect to the app from "host" (this host's network address; Linux) or from a loopback address such as 127.0.0.6, so that the app's rules for 127.0.0.1 do not apply`,
+      `with --port: connect to the app from "host" (this host's network address; Linux), from a loopback address such as 127.0.0.6, or from and to ::1; default: host for partners, 127.0.0.1 for local callers`,
       parseSourceAddress,
     )
 }
 
 function parseSourceAddress(text: string): string {
-  if (!isSourceAddress(text)) throw new InvalidArgumentError('write host, or an IPv4 loopback address such as 127.0.0.6.')
+  if (!isStatedSource(text)) throw new InvalidArgumentError('write host, ::1, or an IPv4 loopback address such as 127.0.0.6.')
   if (text === hostSource && process.platform !== 'linux') throw new InvalidArgumentError(`${hostSourceProblem()}.`)
   return text
 }
@@ -62,7 +63,8 @@ function parseSourceAddress(text: string): string {
 /** Returns the service to register: a definition built from the flags, the file of --service, or undefined if there is neither. */
 export function serviceSource({ service, as: name, port, protocol, member, sourceAddress }: ServiceFlags): ServiceSource | undefined {
   if (name !== undefined && port !== undefined) {
-    const connect = { sidecar_service: { proxy: { config: { [sourceAddressKey]: sourceAddress } } } }
+    const app = sourceAddress === ipv6Loopback && { local_service_address: ipv6Loopback }
+    const connect = { sidecar_service: { proxy: { ...app, config: { [sourceAddressKey]: sourceAddress } } } }
     return { name, port, ...(member && { meta: { [memberMeta]: member } }), ...(sourceAddress && { connect }) }
   }
   if (sourceAddress !== undefined)
@@ -87,10 +89,10 @@ export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promi
 
 /**
  * Stores --source-address in the service-defaults. Otherwise a sidecar that is later started without the flag would connect from 127.0.0.1,
- * which the app may trust.
+ * which the app may trust. ::1 is not stored, because it is the address of this one instance.
  */
 async function rememberSourceAddress({ client, flags: { as: name, sourceAddress } }: AgentCall<ServiceFlags>): Promise<void> {
-  if (sourceAddress === undefined) return
+  if (sourceAddress === undefined || sourceAddress === ipv6Loopback) return
   if (sourceAddress === hostSource) await demandHostSource(path => client.json('GET', path))
   // Write the service's effective protocol too, because a new service-defaults entry without a protocol would make the service tcp.
   const { Chain } = await client.json('GET', apiPath('/v1/discovery-chain/*', name!))

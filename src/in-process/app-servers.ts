@@ -6,7 +6,7 @@
 import { Server as HttpServer } from 'node:http'
 import { isIPv4, type AddressInfo, type Server, type Socket } from 'node:net'
 import { dialPlain } from '../lib/dial/connect.ts'
-import { hostPort } from '../lib/net/address.ts'
+import { hostPort, isLoopbackHost } from '../lib/net/address.ts'
 import { plainAddress } from '../lib/net/origin.ts'
 import type { App, DialApp } from '../proxy/inbound/app-dialer.ts'
 import type { Tally } from '../proxy/telemetry/metrics.ts'
@@ -40,9 +40,11 @@ export function watchServers(watcher: () => void): () => void {
 }
 
 /** The server of this process that a connection to the app's address would reach. */
-export function serverOf({ address, port, socketPath }: App): Server | undefined {
+export function serverOf({ address, port, socketPath, sourceAddress }: App): Server | undefined {
+  // The source address `host` also replaces the destination of an app that listens on all addresses.
+  const host = address === sourceAddress && !isLoopbackHost(address) ? '0.0.0.0' : address
   for (const [server, at] of listening) {
-    const isIt = typeof at === 'string' ? at === socketPath : !socketPath && at.port === port && reaches(address, at.address)
+    const isIt = typeof at === 'string' ? at === socketPath : !socketPath && at.port === port && reaches(host, at.address)
     if (isIt && server.listening) return server
   }
   return undefined
@@ -61,7 +63,7 @@ export class AppConnections {
 
   readonly dial: DialApp = (app, timeoutMs, callerUri) => {
     const server = serverOf(app)
-    if (app.sourceAddress || !takesMemory(server)) {
+    if (!takesMemory(server)) {
       this.#counts('socket').count += 1
       return dialPlain(app, timeoutMs, socket => {
         this.#dialed.set(socket, { callerUri })
@@ -69,7 +71,9 @@ export class AppConnections {
       })
     }
     this.#counts('memory').count += 1
-    const sockets = connectToApp(server, addressSeen(app, listening.get(server)!))
+    const at = addressSeen(app, listening.get(server)!)
+    const source = app.sourceAddress && at.address.startsWith('::ffff:') ? `::ffff:${app.sourceAddress}` : app.sourceAddress
+    const sockets = connectToApp(server, at, source)
     this.#inMemory.set(sockets.app, { callerUri })
     return Promise.resolve({ ok: true, stream: sockets.proxy.on('error', () => {}) })
   }

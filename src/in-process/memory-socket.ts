@@ -132,9 +132,9 @@ for (const method of ['write', 'end'] as const) {
 
 let connections = 0
 
-/** Joins two sockets. Returns their ends, which are not open yet. */
-function join(client: Socket, clientPrototype: object, server: Socket, at: AddressInfo): [MemoryEnd, MemoryEnd] {
-  const from = { ...at, port: clientPorts.first + (connections++ % clientPorts.count) }
+/** Joins two sockets. `source` is the client's address. Returns their ends, which are not open yet. */
+function join(client: Socket, clientPrototype: object, server: Socket, at: AddressInfo, source = at.address): [MemoryEnd, MemoryEnd] {
+  const from = { ...at, address: source, port: clientPorts.first + (connections++ % clientPorts.count) }
   const ends: [MemoryEnd, MemoryEnd] = [new MemoryEnd(client, from), new MemoryEnd(server, at)]
   ;[ends[0].other, ends[1].other] = [ends[1], ends[0]]
   Object.assign(Object.setPrototypeOf(client, clientPrototype) as Socket, { [slot]: ends[0] })
@@ -178,10 +178,10 @@ export function connectFromApp(socket: Socket, { port, hostName, isAnyProtocol }
 }
 
 /** Connects to a server of the app, which accepts the connection like one from its port. Returns the proxy's and the app's socket. */
-export function connectToApp(server: Server, at: AddressInfo): { proxy: Socket; app: Socket } {
+export function connectToApp(server: Server, at: AddressInfo, source?: string): { proxy: Socket; app: Socket } {
   const { allowHalfOpen, highWaterMark } = server as Server & { allowHalfOpen: boolean; highWaterMark: number | undefined }
   const app = new Socket({ allowHalfOpen, highWaterMark } as object)
-  const [proxy, own] = join(proxySocket(), asSocket, app, at)
+  const [proxy, own] = join(proxySocket(), asSocket, app, at, source)
   // Count the connection, so that `server.close()` waits for it. The socket decrements the count when it is destroyed.
   Object.assign(app, { server, _server: server })
   ;(server as Server & { _connections: number })._connections += 1

@@ -30,14 +30,12 @@ import { ProxyBase, type ProxyOptions, type RunningProxy, type SharedOptions } f
 import type { Upstream } from './upstream/upstream.ts'
 import { sidecarView } from './admin-views.ts'
 import type { ProxyIdentity } from './identity/tls.ts'
-import { AppAddress } from './inbound/app-address.ts'
+import { AppAddress, type AppAddressOptions } from './inbound/app-address.ts'
 
-export interface SidecarOptions extends ProxyOptions, NameListenerOptions {
+export interface SidecarOptions extends AppAddressOptions, ProxyOptions, NameListenerOptions {
   limits?: Partial<Http1Limits & Http2Limits>
   /** While this returns true, new connections are refused, so that callers try other instances. */
   refusesCallers?: (() => boolean) | undefined
-  /** Set by the proxy of a Kubernetes pod. */
-  isInPod?: boolean | undefined
   observer?: CallerObserver | undefined
 }
 
@@ -84,7 +82,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
   #captureLoaded: Promise<void> | undefined
   readonly #inbound: Inbound
   readonly #outbound: Outbound
-  readonly #appAddress = new AppAddress()
+  readonly #appAddress: AppAddress
   readonly #expose: Expose
   readonly #keys: ProviderKeys
   #binding: SidecarBinding | undefined
@@ -105,6 +103,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     const limits = options.limits ? { limits: options.limits } : {}
     // Each kind of connection gets its own CPU budget, so that a session's pings do not wait behind thousands of clients.
     const newBudget = () => options.shared && new CpuBudget()
+    this.#appAddress = new AppAddress(options)
     this.#inbound = new Inbound({
       binding: () => this.#binding,
       metrics,
@@ -158,7 +157,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
       if (this.#keys.missing.length === 0) void this.#listenWithKeys()
     }
     this.#keys = new ProviderKeys({ failures: this.metrics.keyFailures, logger, onChange })
-    const { appPool } = this.#inbound
+    const { appPools } = this.#inbound
     // An in-process app needs no upstream ports, so only other sidecars report unbound ones.
     if (!link) metrics.gauges.unbound = () => this.#outbound.unbound
     // An in-process app needs no transparent capture either: its calls by name are made in memory.
@@ -167,8 +166,8 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     metrics.gauges.isBinding = () => this.#outbound.isBinding
     const { pool } = metrics.gauges
     const sum = (count: (upstream: Upstream) => number) => this.#outbound.upstreams.reduce((total, upstream) => total + count(upstream), 0)
-    pool.idle = () => appPool.idleCount + sum(upstream => upstream.idleStreams)
-    pool.busy = () => appPool.busyCount + sum(upstream => upstream.busyStreams)
+    pool.idle = () => appPools.reduce((total, each) => total + each.idleCount, 0) + sum(upstream => upstream.idleStreams)
+    pool.busy = () => appPools.reduce((total, each) => total + each.busyCount, 0) + sum(upstream => upstream.busyStreams)
     pool.sessions = () => this.#inbound.muxSessions + sum(upstream => upstream.sessions)
   }
 

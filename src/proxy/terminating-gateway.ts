@@ -76,7 +76,9 @@ class TerminatingGateway extends ProxyBase {
     }
     const services = () => [...this.#services.values()]
     const sum = (count: (upstream: Upstream) => number) =>
-      services().reduce((all, { subsets }) => [...subsets.values()].reduce((total, each) => total + count(each.upstream), all), 0)
+      services()
+        .flatMap(({ subsets }) => [...subsets.values()].flatMap(each => [...new Set([each, each.forCaller(true)])]))
+        .reduce((total, each) => total + count(each.upstream), 0)
     metrics.gauges.pool.idle = () => sum(upstream => upstream.idleStreams)
     metrics.gauges.pool.busy = () => sum(upstream => upstream.busyStreams)
     metrics.gauges.pool.sessions = () => services().reduce((total, { inbound }) => total + inbound.muxSessions, 0)

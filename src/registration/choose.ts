@@ -57,16 +57,16 @@ export function isElsewhere({ address }: Pick<AgentClient, 'address'>): boolean 
   return !address.startsWith('unix://') && !isLoopbackHost(hostOfUrl(address))
 }
 
-/** Set `inherits` if this process takes over the sockets of a running proxy. */
+/** Set `inherits` if this process takes over the sockets of a running proxy, and `runsApp` if it starts the app. */
 export async function chooseRegistration(
-  { file: source, kind, inherits = false }: { file: ServiceSource; kind: ProxyKind; inherits?: boolean },
+  { file: source, kind, inherits = false, runsApp = false }: { file: ServiceSource; kind: ProxyKind; inherits?: boolean; runsApp?: boolean },
   flags: PlaceFlags,
   client: AgentClient,
   context: UserStreams,
 ): Promise<Registration> {
   const isOwn = hasOwnNode(flags, client)
   const file = sourceName(source)
-  const definition = withGatewayFeatures(await readService(source, context, isOwn ? 'files' : 'api'))
+  const definition = withGatewayFeatures(await readService(source, context, isOwn ? 'files' : 'api', runsApp))
   const problem = problemOf(definition, kind) ?? (isOwn ? problemOfChecks(definition, flags) : undefined)
   if (problem !== undefined) throw new UserError(`${file}: ${problem}`)
   const named = otherPartition(definition.partition, client.partition ?? defaultPartition)

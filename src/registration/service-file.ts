@@ -16,7 +16,7 @@ import { FileService, isTypical, type ServiceDefinition } from '../mesh/catalog/
 import { sidecarId } from '../mesh/names/service-name.ts'
 import type { CheckedService } from './node-checks.ts'
 import { asksNothing, describeIssue } from '../mesh/config/newer-features.ts'
-import { appCheckName } from '../lib/dial/loopback.ts'
+import { appCheckName, ipv4Loopback } from '../lib/dial/loopback.ts'
 import { sourceAddressOf } from '../mesh/catalog/source-address.ts'
 
 /** The path of a file, or the definition itself. */
@@ -26,28 +26,29 @@ export function sourceName(source: ServiceSource): string {
   return typeof source === 'string' ? source : `--as ${source.name}`
 }
 
-/** `scripts`: whether its checks may run programs. */
-export async function readService(source: ServiceSource, context: UserStreams, scripts: ScriptSource): Promise<FileService> {
+/** `scripts`: whether its checks may run programs. `runsApp` is true if this process starts the app. */
+export async function readService(source: ServiceSource, context: UserStreams, scripts: ScriptSource, runsApp = false): Promise<FileService> {
   const file = sourceName(source)
   const found = typeof source === 'string' ? await definitionsOf([source], context) : [source]
   if (found.length !== 1) throw new UserError(`${file} defines ${found.length} services; a proxy is for one: give each a file of its own`)
   const decoded = decode(FileService, found[0], { blocks: true, ignores: asksNothing })
   const problem = decoded.ok ? checkServiceDefinition(decoded.value, scripts)?.trimEnd() : decoded.issues.map(describeIssue).join('; ')
   if (!decoded.ok || problem !== undefined) throw new UserError(`${file}: ${problem}`)
-  return withDefaults(decoded.value)
+  return withDefaults(decoded.value, runsApp)
 }
 
 const checkInterval = 10_000
 const gatewayInterval = 2000
 
 /** Adds the defaults: a sidecar and, if the definition has no checks, a TCP check of the app's port. */
-function withDefaults(definition: ServiceDefinition): ServiceDefinition {
+function withDefaults(definition: ServiceDefinition, runsApp: boolean): ServiceDefinition {
   const { kind, connect } = definition
   if (!isTypical(kind)) return definition
   const app = appOf(definition)
   const hasChecks = definedChecks(definition).length > 0
-  // A TCP check named `appCheckName` also tries ::1. A sidecar with a source address never dials ::1, so its check gets a different name.
-  const name = sourceAddressOf(connect?.sidecarService?.proxy ?? {}) ? `${appCheckName} on IPv4` : appCheckName
+  // A TCP check of 127.0.0.1 named `appCheckName` also tries ::1, so it gets a different name if the sidecar does not.
+  const triesIpv6 = runsApp && !sourceAddressOf(connect?.sidecarService?.proxy ?? {})
+  const name = app?.host === ipv4Loopback && !triesIpv6 ? `${appCheckName} on IPv4` : appCheckName
   const checks: CheckDefinition[] = hasChecks || !app ? [] : [{ name, tcp: hostPort(app.host, app.port), intervalMs: checkInterval }]
   return { ...definition, ...(checks.length > 0 && { checks }), connect: { ...connect, sidecarService: connect?.sidecarService ?? {} } }
 }

@@ -166,19 +166,10 @@ for (const isEnvoy of [false, true]) {
     await t.test('settings that cannot work are refused or reported', async t => {
       const register = (proxy: object) =>
         cluster.api('PUT', '/v1/agent/service/register', { Name: 'db', Port, Connect: { SidecarService: { Proxy: proxy } } }, true)
-      t.match(await register({ Config: { isthmus_source_address: '::1' } }), { status: 400, text: 'not an IPv4 loopback address' })
+      t.match(await register({ Config: { isthmus_source_address: '::1' } }), { status: 400, text: 'the app is not at ::1' })
       t.match(await register({ ...Proxy, LocalServiceAddress: 'localhost' }), { status: 400, text: 'needs an app at an IPv4 address' })
-      await register({})
-      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, '--source-address host')
-      await register({ Config: { isthmus_source_address: 'host' } })
-      t.match(
-        (await cluster.cli('share', 'api', '--with', 'web@east')).stderr,
-        'sees the partner as 127.0.0.6',
-        'also for HTTP and 127.0.0.6',
-      )
-      t.notMatch((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'sees the partner', 'no warning with host')
       await register({ Config: { isthmus_source_address: 'host' }, LocalServicePort: 5672 })
-      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'log in as guest', 'except on the port of AMQP')
+      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'log in as guest', 'no source address helps at the port of AMQP')
       t.match(
         (await register({})).headers['x-isthmus-note'],
         'removes Proxy.Config.isthmus_source_address',

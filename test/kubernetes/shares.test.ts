@@ -239,17 +239,6 @@ t.test('a resource gets the warnings of config write, at apply and in its status
     t.match(await review('shop', 'Share', 'api', spec), { allowed: false, status: { message: reason } })
 })
 
-t.test('the warning that a tcp app sees the partner as 127.0.0.1 advises an annotation, and ends with the label enforce', async t => {
-  const { api, parts, apply, status, addPod } = await startSharingScene(t)
-  const pod = addPod('shop', 'db')
-  await pod.register()
-  await eventually(() => parts.tables.pod(pod.address).value !== undefined)
-  t.match(await apply('isthmus', 'shares/db', { with: ['web@west'] }), /as 127.0.0.1.* annotation isthmus.mesh\/source-address: host/)
-  api.put('/api/v1/namespaces/shop', { metadata: { labels: { 'isthmus.mesh/inject': 'enforce' } } })
-  await eventually(() => parts.tables.pod(pod.address).value?.mode === 'enforce')
-  t.notMatch(await status('isthmus', 'shares/db'), /127.0.0.1/)
-})
-
 t.test('a PeerPolicy and a Share apply in the partition of their namespace', async t => {
   const { api, parts, apply, synced } = await startScene(t, { partitions: { staging: 'stage' } })
   await apply('isthmus', 'peerpolicies/west', { shareFrom: ['*'] })

@@ -45,7 +45,6 @@ t.test('peering, share, intention and split are made in the browser, and the cal
   await look(west, '03-share', true)
   await press(westForm, 'Preview')
   await seen(westForm, /^\+ .*batch@east .*100\/s.*; until/)
-  await seen(westForm, 'sees the partner as 127.0.0.1')
   await save(west)
   await seen(west.getByRole('table', { name: 'shares' }), 'None recorded')
 

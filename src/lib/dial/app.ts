@@ -54,7 +54,7 @@ export function hasLostPin(socket: Socket, app: AppTarget | undefined): boolean 
   return pin !== undefined && trustOf(app?.tls)?.pins.has(pin) !== true
 }
 
-/** Like `dialApp`, but also accepts the source address `host`. */
-export function dialFromSource(app: AppTarget, timeoutMs: number, connect = dialApp): Promise<Dialed<Socket>> {
-  return app.sourceAddress === 'host' ? dialFromHost(app, ends => connect({ ...app, ...ends }, timeoutMs)) : connect(app, timeoutMs)
+/** Calls `dial`, with an IP address in place of the source address `host`. */
+export function dialFromSource<App extends AppTarget>(app: App, dial: (app: App) => Promise<Dialed<Socket>>): Promise<Dialed<Socket>> {
+  return app.sourceAddress === 'host' ? dialFromHost(app, ends => dial({ ...app, ...ends })) : dial(app)
 }

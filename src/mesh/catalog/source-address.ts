@@ -2,6 +2,7 @@
  * The source address from which a sidecar connects to its app. It keeps the app from treating callers from the mesh like local clients on
  * 127.0.0.1.
  */
+import { ipv6Loopback } from '../../lib/dial/loopback.ts'
 import { podMeta } from './kubernetes.ts'
 import type { NodeService, ProxyConfig } from './service.ts'
 import type { Unenforced } from '../config/entry-problems.ts'
@@ -23,12 +24,18 @@ export function isSourceAddress(value: unknown): value is string {
   return typeof value === 'string' && loopback.test(value) && value !== '127.0.0.0' && value !== '127.255.255.255'
 }
 
+/** Like `isSourceAddress`, but also true for ::1, which applies only to an app at ::1. */
+export function isStatedSource(value: unknown): value is string {
+  return isSourceAddress(value) || value === ipv6Loopback
+}
+
 /**
  * Returns the source address from the sidecar's `Config`, or else `ofService`, which is the value of `sourceAddressMeta` in the
  * service-defaults.
  */
-export function sourceAddressOf({ config }: Pick<ProxyConfig, 'config'>, ofService?: string): string | undefined {
-  const value = config?.[sourceAddressKey] ?? ofService
+export function sourceAddressOf(proxy: Pick<ProxyConfig, 'config' | 'localServiceAddress'>, ofService?: string): string | undefined {
+  const value = proxy.config?.[sourceAddressKey] ?? ofService
+  if (value === ipv6Loopback) return proxy.localServiceAddress === ipv6Loopback ? value : undefined
   return isSourceAddress(value) ? value : undefined
 }
 
@@ -44,18 +51,22 @@ export function registersHostSource({ proxy }: Partial<NodeService> = {}): boole
 /** Returns the problem if a service-defaults entry has a value that sidecars would ignore. An empty value removes the source address. */
 export function invalidSourceMeta(meta: Readonly<Record<string, string>> | undefined): Unenforced | undefined {
   const value = meta?.[sourceAddressMeta]
-  return value && !isSourceAddress(value) ? invalid(`Meta.${sourceAddressMeta}`) : undefined
+  return value && !isStatedSource(value) ? invalid(`Meta.${sourceAddressMeta}`) : undefined
 }
 
 function invalid(setting: string): Unenforced {
-  return { text: `${setting} is not an IPv4 loopback address or "host"`, advice: 'write "host", or an address such as 127.0.0.6' }
+  return { text: `${setting} is not a loopback address or "host"`, advice: 'write "host", or an address such as 127.0.0.6' }
 }
 
 /** Returns the problem if the registration asks for a source address that its sidecar cannot use. */
 export function unusableSourceAddress(proxy: ProxyConfig): Unenforced | undefined {
   const { config, localServiceAddress: app, localServiceSocketPath } = proxy
   if (config?.[sourceAddressKey] === undefined) return undefined
-  if (sourceAddressOf(proxy) === undefined) return invalid(sourceAddressKey)
+  if (!isStatedSource(config[sourceAddressKey])) return invalid(sourceAddressKey)
+  if (config[sourceAddressKey] === ipv6Loopback)
+    return app === ipv6Loopback && !localServiceSocketPath
+      ? undefined
+      : { text: `${sourceAddressKey} is ::1, but the app is not at ::1`, advice: 'set LocalServiceAddress to ::1, or remove the key' }
   if (localServiceSocketPath || (app && !/^[\d.]+$/.test(app)))
     return {
       text: `${sourceAddressKey} needs an app at an IPv4 address of its host, not at ${localServiceSocketPath || app}`,

@@ -1,7 +1,8 @@
 /** Generates Envoy's clusters and their endpoints. They have the names that Consul gives them, because dashboards and alerts rely on those. */
+import { ipv4LoopbackOf } from '../../lib/dial/loopback.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
 import { isHttp2, isHttpLike } from '../config/protocol.ts'
-import { isBehindGateways, names, type Endpoint, type Self, type UpstreamResource } from '../snapshot/snapshot.ts'
+import { isBehindGateways, names, type Endpoint, type LinkedService, type Self, type UpstreamResource } from '../snapshot/snapshot.ts'
 import type { Configuration } from './configuration.ts'
 import { addressAt, extension, isIpAddress, sameStream, seconds, typed, type Json } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
@@ -76,18 +77,20 @@ export class Clusters {
     resource: UpstreamResource,
     endpoints: readonly Endpoint[],
     transport_socket: Json | undefined,
-    from: unknown,
+    linked: LinkedService,
   ): string {
     // A cluster with TLS gets another name, so that an Envoy that rejects the TLS files does not keep using the plaintext cluster.
     const name = transport_socket ? `tls~${resource.sni}` : resource.sni
-    const usual = () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket })
-    if (isHttpLike(resource.protocol)) return this.#withEndpoints(name, endpoints, usual, [resource, from])
+    const source = partnerSource(this.#into, linked.self, endpoints)
+    const from = [resource, source, JSON.stringify(transport_socket)]
+    const usual = () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket, upstream_bind_config: boundTo(source) })
+    if (isHttpLike(resource.protocol)) return this.#withEndpoints(name, endpoints, usual, from)
     // The health check that closes connections on a revocation (revocations.ts) must not block new connections. So panic mode is enabled,
     // in which Envoy ignores health while all endpoints fail. Envoy would then use unhealthy endpoints too, so the cluster gets only the
     // healthy ones.
     const settings = () => ({ ...usual(), ...closingOnRevocation(service), common_lb_config: { healthy_panic_threshold: { value: 1 } } })
     const healthy = endpoints.filter(each => each.healthy && each.weight > 0)
-    return this.#withEndpoints(name, healthy, settings, [resource, from], checkedAt(this.#into, this.#self))
+    return this.#withEndpoints(name, healthy, settings, from, checkedAt(this.#into, this.#self))
   }
 
   /**
@@ -159,6 +162,16 @@ export function assignment(cluster_name: string, endpoints: readonly Endpoint[],
   return { cluster_name, endpoints: [{ lb_endpoints }], policy: { overprovisioning_factor: 1_000_000 } }
 }
 
+/** Returns the source address of a shared service. A cluster has only one, and a loopback address cannot reach other hosts. */
+export function partnerSource(into: Configuration, self: Self, endpoints: readonly { address: string }[]): string | undefined {
+  const source = into.around.partnerSource?.(self)
+  return endpoints.length > 0 && endpoints.every(({ address }) => ipv4LoopbackOf(address)) ? source : undefined
+}
+
+function boundTo(address: string | undefined): Json | undefined {
+  return address ? { source_address: { address, port_value: 0 } } : undefined
+}
+
 export function appCluster(
   name: string,
   app: NonNullable<Self['app']>,
@@ -171,7 +184,7 @@ export function appCluster(
     type: app.socketPath || isIpAddress(app.address) ? 'STATIC' : 'STRICT_DNS',
     dns_lookup_family: app.socketPath || isIpAddress(app.address) ? undefined : 'V4_PREFERRED',
     connect_timeout: seconds(connectTimeoutMs),
-    upstream_bind_config: app.sourceAddress && { source_address: { address: app.sourceAddress, port_value: 0 } },
+    upstream_bind_config: boundTo(app.sourceAddress),
     load_assignment: { cluster_name: name, endpoints: [{ lb_endpoints: [{ endpoint: { address: addressAt(app), ...ofEndpoint } }] }] },
     typed_extension_protocol_options: isHttp2(protocol) ? speaksHttp2 : undefined,
   }

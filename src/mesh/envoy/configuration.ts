@@ -1,4 +1,5 @@
 /** All xDS resources of one Envoy. A resource whose inputs are the same objects as last time is reused, so it is not encoded again. */
+import type { Self } from '../snapshot/snapshot.ts'
 import type { Json, ResourceType } from './forms.ts'
 
 /** The facts and functions that the caller must supply to a translation. */
@@ -16,6 +17,8 @@ export interface Surroundings {
   digest(value: unknown): string
   /** The known addresses of each Destination with a host name, by `host:port`. */
   destinations?: ReadonlyMap<string, readonly string[]>
+  /** Returns the source address for a service's app on loopback, if partners call it. */
+  partnerSource?(self: Self): string | undefined
   /** True if the Envoy was started to bind upstream ports without SO_REUSEPORT, so that it cannot share a port with another process. */
   hasExclusivePorts?: boolean
   /** The Envoy's RBAC filter joins the values of a repeated header before it compares them (CVE-2026-26308). */

@@ -4,7 +4,7 @@ import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { refusalLogs } from './access-logs.ts'
 import { Callers } from './callers.ts'
-import { appCluster } from './clusters.ts'
+import { partnerSource, appCluster } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, readsOriginalDestination, tcpProxy } from './filters.ts'
 import { balanced, listenerAt, type Json } from './forms.ts'
@@ -22,8 +22,10 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
   const cluster = (ownApp?.['name'] as string | undefined) ?? 'local_app'
   // Without this, Envoy's default would limit the app's cluster to 1,024 connections.
   const circuit_breakers = self.maxInboundConnections > 0 ? { thresholds: [{ max_connections: self.maxInboundConnections }] } : undefined
+  const app = self.app!
+  const sourceAddress = app.sourceAddress ?? partnerSource(into, self, app.socketPath ? [] : [app])
   const usualApp = () => ({
-    ...appCluster(cluster, self.app!, self.protocol, self.localConnectTimeoutMs, plan.l7 ? undefined : checkedAt(into, self)),
+    ...appCluster(cluster, { ...app, sourceAddress }, self.protocol, self.localConnectTimeoutMs, plan.l7 ? undefined : checkedAt(into, self)),
     ...(!plan.l7 && closingOnRevocation(self.service)),
     circuit_breakers,
   })

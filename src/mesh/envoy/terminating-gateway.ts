@@ -32,8 +32,7 @@ export function addTerminatingGateway(into: Configuration, plan: SidecarPlan, ke
         ...(!keepsHost && endpoints.some(hasName) && { auto_host_rewrite: true }),
         hash_policy: balance?.hashPolicies.map(hashPolicyOf),
       }
-      const tls = tlsOf(resource, endpoints)
-      const cluster = clusters.outside(service, upstream.resource, endpoints, tls, JSON.stringify(tls))
+      const cluster = clusters.outside(service, upstream.resource, endpoints, tlsOf(resource, endpoints), resource)
       const chain = callers.chain({
         cluster,
         routes: sni,

@@ -78,6 +78,8 @@ export const Self = z.object({
     .optional(),
   /** The sidecar's Kubernetes pod, once the servers have seen it. */
   pod: z.object({ namespace: z.string(), name: z.string(), mode: z.enum(podModes).optional(), ports: z.array(z.number()) }).optional(),
+  /** The source address that the service-defaults state. Unlike `app`, it is also set at a terminating gateway. */
+  serviceSourceAddress: z.string().optional(),
   /** The app's ports that another service on the same node has registered at ::1. The sidecar does not try ::1 for these ports. */
   othersIpv6Ports: z.array(z.number()).optional(),
   /** True for the sidecars of `share --app` and `import --listen`. Their apps get `longWaitMs`, and are checked after a failed connection. */

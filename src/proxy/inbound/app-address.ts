@@ -1,22 +1,45 @@
 /**
- * Chooses the address at which a sidecar connects to its app. That is the registered address, or ::1 in place of 127.0.0.1 (see
- * lib/dial/loopback.ts). In a pod, the app's `fallback` address is tried if the connection is refused.
+ * Chooses the addresses between which a sidecar connects to its app. Partners get their own source address (lib/dial/partner-source.ts).
+ * Local callers may reach the app of a pod or of `isthmus run` at ::1 in place of 127.0.0.1 (lib/dial/loopback.ts). In a pod, the app's
+ * `fallback` address is tried if the connection is refused.
  */
 import type { Socket } from 'node:net'
-import { dialApp } from '../../lib/dial/app.ts'
+import { dialApp, dialFromSource } from '../../lib/dial/app.ts'
 import { type Dialed } from '../../lib/dial/connect.ts'
-import { dialFromHost } from '../../lib/dial/host-source.ts'
 import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
+import { defaultPartnerSource, dialForPartner } from '../../lib/dial/partner-source.ts'
+import { podSourceAddress } from '../../mesh/catalog/kubernetes.ts'
+import { isSourceAddress } from '../../mesh/catalog/source-address.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
-import { hostSource } from '../../mesh/catalog/source-address.ts'
 
 type App = NonNullable<Self['app']>
+type Dial = (app: App) => Promise<Dialed<Socket>>
+
+export interface AppAddressOptions {
+  /** Set by the proxy of a Kubernetes pod. */
+  isInPod?: boolean | undefined
+  /** The source address in the pod's annotation. The snapshot does not show whether `podSourceAddress` was stated or is the default. */
+  annotatedSource?: string | undefined
+  /** True if this process starts the app. */
+  runsApp?: boolean | undefined
+}
 
 const isRefused = (dialed: Dialed<Socket>) => !dialed.ok && dialed.cause === 'ECONNREFUSED'
 
+/** Returns the source address of partners for an app that has none of its own; undefined if they look like local callers. */
+export function partnerSourceOf({ serviceSourceAddress, isTemporary }: Self): string | undefined {
+  if (isSourceAddress(serviceSourceAddress)) return serviceSourceAddress
+  return isTemporary ? undefined : defaultPartnerSource()
+}
+
 export class AppAddress {
   readonly #loopback = new Loopback()
+  readonly #options: AppAddressOptions
   #self: Self | undefined
+
+  constructor(options: AppAddressOptions = {}) {
+    this.#options = options
+  }
 
   /**
    * Applies new settings and probes the app's loopback address. A sidecar's `self` changes when its app becomes healthy, so each worker
@@ -30,21 +53,40 @@ export class AppAddress {
     for (const port of new Set([self.app.port, ...paths.map(each => each.localPathPort)])) if (port) void this.#loopback.observe(port)
   }
 
-  dial(app: App, timeoutMs: number, dial: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialApp): Promise<Dialed<Socket>> {
-    const { fallback, port } = app
-    const dialFromSource = (at: App) =>
-      at.sourceAddress === hostSource ? dialFromHost(at, ends => dial({ ...at, ...ends }, timeoutMs)) : dial(at, timeoutMs)
+  /** Connects for a local caller. */
+  dial(app: App, timeoutMs: number, connect: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialApp): Promise<Dialed<Socket>> {
+    const dial: Dial = at => connect(at, timeoutMs)
     const first = this.#mayFallBack(app)
-      ? this.#loopback.connect(port, address => dial({ ...app, address }, timeoutMs), isRefused)
-      : dialFromSource(app)
-    return fallback ? first.then(dialed => (isRefused(dialed) ? dialFromSource({ ...fallback, port }) : dialed)) : first
+      ? this.#loopback.connect(app.port, address => dial({ ...app, address }), isRefused)
+      : dialFromSource(app, dial)
+    return withFallback(first, app, at => dialFromSource(at, dial))
+  }
+
+  /** Connects for a caller of a peer, or a guest. */
+  dialForPartner(app: App, self: Self, dial: Dial): Promise<Dialed<Socket>> {
+    const dialAt: Dial = at => {
+      const source = this.#hasStatedSource(at) ? undefined : partnerSourceOf(self)
+      return source === undefined ? dialFromSource(at, dial) : dialForPartner(at, source, dial)
+    }
+    return withFallback(dialAt(app), app, dialAt)
+  }
+
+  #hasStatedSource({ sourceAddress }: App): boolean {
+    const { isInPod, annotatedSource } = this.#options
+    const isPodDefault = isInPod && sourceAddress === podSourceAddress && annotatedSource === undefined
+    return sourceAddress !== undefined && !isPodDefault
   }
 
   /**
-   * True if ::1 may be tried in place of 127.0.0.1. False if a source address is configured: its purpose is to keep the app from trusting
-   * mesh calls as loopback calls, and ::1 is loopback too.
+   * True if ::1 may be tried in place of 127.0.0.1. Outside a pod and `isthmus run`, any program may be there. A source address exists to
+   * keep the app from trusting mesh calls as loopback calls, and ::1 is loopback too.
    */
   #mayFallBack({ address, port, socketPath, sourceAddress }: App): boolean {
+    if (!this.#options.isInPod && !this.#options.runsApp) return false
     return address === ipv4Loopback && !socketPath && !sourceAddress && !this.#self?.othersIpv6Ports?.includes(port)
   }
+}
+
+function withFallback(first: Promise<Dialed<Socket>>, { fallback, port }: App, dial: Dial): Promise<Dialed<Socket>> {
+  return fallback ? first.then(dialed => (isRefused(dialed) ? dial({ ...fallback, port }) : dialed)) : first
 }

@@ -47,13 +47,11 @@ export class AppDialer {
     this.#dial = dial
   }
 
-  /** Connects to the app and logs a failure. Resolves with undefined if the proxy has no app. */
-  async dial(
-    { app, localConnectTimeoutMs }: Pick<Self, 'app' | 'localConnectTimeoutMs'>,
-    callerUri?: string,
-  ): Promise<Dialed<Socket> | undefined> {
-    if (!app) return undefined
-    const dialed = await this.#address.dial(app, localConnectTimeoutMs, (at, timeoutMs) => this.#dial(at, timeoutMs, callerUri))
+  /** Connects to the app and logs a failure. `callerUri` is set if the connection is for only one caller. */
+  async dial(app: App, self: Self, { isPartner, callerUri }: { isPartner: boolean; callerUri?: string }): Promise<Dialed<Socket>> {
+    const timeoutMs = self.localConnectTimeoutMs
+    const dial = (at: App) => this.#dial(at, timeoutMs, callerUri)
+    const dialed = await (isPartner ? this.#address.dialForPartner(app, self, dial) : this.#address.dial(app, timeoutMs, dial))
     if (dialed.ok) {
       this.#cpuBudget?.add(dialed.stream)
       if (app.tls) void lateFault(dialed.stream).then(fault => fault && this.#report(app, fault.text))

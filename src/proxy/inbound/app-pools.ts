@@ -1,6 +1,6 @@
 /**
  * A sidecar's connection pools to its app. HTTP/1.1 needs one connection for each concurrent request; HTTP/2 requests share a few
- * connections.
+ * connections. Partners have their own pools, because the app sees them at another source address than local callers.
  */
 import type { Socket } from 'node:net'
 import { hasLostPin } from '../../lib/dial/app.ts'
@@ -23,19 +23,30 @@ const noApp: ConnectFailure = { reset: 'remote connection failure' }
 const http2Connections = 2
 const maxWaitingHttp2 = 1024
 
-export function appPool(binding: Binding, dialer: AppDialer): AppPool {
+export interface ByCaller<Pool> {
+  local: Pool
+  partners: Pool
+}
+
+export function appPools(binding: Binding, dialer: AppDialer): ByCaller<AppPool> {
   const connection: PoolDialer<UpstreamStream, Socket>['connection'] = (socket, facts) => new Http1Connection(toRawSocket(socket), facts)
-  return new ConnectionPool({ ...dialerOf(binding, dialer), connection }, { expectedRequests: 1 })
+  return byCaller(isPartner => new ConnectionPool({ ...dialerOf(binding, dialer, isPartner), connection }, { expectedRequests: 1 }))
 }
 
-export function appHttp2Pool(binding: Binding, limits: Http2Limits, dialer: AppDialer): AppHttp2Pool {
+export function appHttp2Pools(binding: Binding, limits: Http2Limits, dialer: AppDialer): ByCaller<AppHttp2Pool> {
   const connection: PoolDialer<Channel, Socket>['connection'] = (socket, facts) => new Channel(socket, facts, appChannelLimits, limits)
-  const pool = new ConnectionPool({ ...dialerOf(binding, dialer), connection }, { maxWaiting: maxWaitingHttp2 })
-  pool.setMinConnections(http2Connections)
-  return pool
+  return byCaller(isPartner => {
+    const pool = new ConnectionPool({ ...dialerOf(binding, dialer, isPartner), connection }, { maxWaiting: maxWaitingHttp2 })
+    pool.setMinConnections(http2Connections)
+    return pool
+  })
 }
 
-function dialerOf(binding: Binding, dialer: AppDialer): Pick<PoolDialer<never, Socket>, 'pick' | 'dial'> {
+function byCaller<Pool>(make: (isPartner: boolean) => Pool): ByCaller<Pool> {
+  return { local: make(false), partners: make(true) }
+}
+
+function dialerOf(binding: Binding, dialer: AppDialer, isPartner: boolean): Pick<PoolDialer<never, Socket>, 'pick' | 'dial'> {
   return {
     pick() {
       const app = binding()?.plan.self.app
@@ -44,7 +55,7 @@ function dialerOf(binding: Binding, dialer: AppDialer): Pick<PoolDialer<never, S
     async dial(endpoint) {
       const self = binding()?.plan.self
       // The app may have moved since the endpoint was picked, and the waiting requests were prepared for the former one.
-      const dialed = self && (await dialer.dial({ app: (endpoint as AppEndpoint).app, localConnectTimeoutMs: self.localConnectTimeoutMs }))
+      const dialed = self && (await dialer.dial((endpoint as AppEndpoint).app, self, { isPartner }))
       if (!dialed) return { ok: false, failure: noApp }
       if (dialed.ok && hasLostPin(dialed.stream, binding()?.plan.self.app)) {
         dialed.stream.destroy()

@@ -14,12 +14,11 @@ export class InboundHttp1 extends InboundRequest<AppPool> implements RequestHand
 
   constructor(options: InboundRequestOptions<AppPool>) {
     super(options)
-    const { pool, outside } = options
     const { attempts } = this
     this.#opened = {
       ok: true,
-      connect: outside ? fresh => outside.upstream.connect(fresh, attempts) : fresh => this.staleHost() ?? pool.acquire(attempts, fresh),
-      resume: stream => (outside ? outside.upstream.resume(stream, attempts) : pool.resume(stream.connection, attempts)),
+      connect: fresh => (this.outside ? this.outside.upstream.connect(fresh, attempts) : (this.staleHost() ?? this.pool.acquire(attempts, fresh))),
+      resume: stream => (this.outside ? this.outside.upstream.resume(stream, attempts) : this.pool.resume(stream.connection, attempts)),
       attempts,
       reportUnreached: false,
     }
@@ -60,7 +59,7 @@ class InboundStream extends InboundRequest<AppHttp2Pool> implements HandledReque
   }
 
   connect(fresh: boolean): ReturnType<HandledRequest['connect']> {
-    const { pool, outside } = this.options
+    const { pool, outside } = this
     return outside === undefined ? (this.staleHost() ?? pool.acquire(this.attempts)) : outside.upstream.connectHttp2(fresh, this.attempts)
   }
 }

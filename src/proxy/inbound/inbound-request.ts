@@ -20,6 +20,7 @@ import { RequestRecord, type RecordedConnection } from '../telemetry/request-rec
 import { appTimeoutCause, reportUnanswered, type AppDialer } from './app-dialer.ts'
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
 import type { InboundMeter } from './inbound-meter.ts'
+import type { ByCaller } from './app-pools.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
 import {
   downgradeDestination,
@@ -35,7 +36,7 @@ export interface InboundRequestOptions<Pool> {
   quotas: QuotaGate
   binding: () => SidecarBinding
   /** Connections to the app. */
-  pool: Pool
+  pools: ByCaller<Pool>
   dialer?: AppDialer
   /** At a terminating gateway: the outside service, which takes the place of the app. */
   outside?: OutsideService | undefined
@@ -66,16 +67,21 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   /** The Host that a plaintext caller sent, if the app serves TLS. */
   private plaintextHost: string | undefined
   private admitted: Admitted | undefined
+  /** The connections for the caller of the current request. */
+  protected pool: Pool
+  protected outside: OutsideService | undefined
   protected readonly options: InboundRequestOptions<Pool>
 
   constructor(options: InboundRequestOptions<Pool>) {
     this.options = options
+    this.pool = options.pools.partners
+    this.outside = options.outside
     this.record = new RequestRecord(options.connection)
   }
 
   protected admit(head: RequestHead | RequestFields, startedMs: number): Refused | undefined {
     const { attempts, record } = this
-    const { authorizer, binding, outside } = this.options
+    const { authorizer, binding, pools } = this.options
     record.begin(head, startedMs)
     const denied = authorizer.authorize(head, this) ?? this.enterQuotas(head)
     record.trace()
@@ -86,6 +92,10 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     attempts.idleTimeoutMs = self.localIdleTimeoutMs
     this.rewritten = this.plaintextHost = undefined
     if (denied !== undefined) return denied
+    // A caller that the plan no longer knows is a partner whose route has just been removed.
+    const isPartner = this.caller?.peer !== ''
+    this.pool = isPartner ? pools.partners : pools.local
+    const outside = (this.outside = this.options.outside?.forCaller(isPartner))
     const refused = outside?.enter(attempts, head, record)
     if (self.app?.tls !== undefined) {
       this.head = asSent(this.head)
@@ -156,7 +166,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   }
 
   finished(outcome: Outcome): void {
-    const { binding, failures, meter, outside, requests } = this.options
+    const { binding, failures, meter, requests } = this.options
+    const { outside } = this
     if (outside === undefined) this.endAtApp(outcome)
     else outside.leave(this.attempts, this.record, outcome)
     if (outcome.source === 'upstream') reportUnanswered(binding().plan.self, this.record, this.attempts, failures)

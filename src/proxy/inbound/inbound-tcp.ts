@@ -49,13 +49,15 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
     const { self, l7 } = binding()!.plan
     return self.isManaged === true && (l7 || !isSameJson(self.app, firstApp))
   }
+  // A caller that the plan no longer knows is a partner whose route has just been removed.
+  const isPartner = binding()?.plan.authorizer.identify(callerUri)?.peer !== ''
   const dialApp = async () => {
     if (isObsolete()) return undefined
     const { self } = binding()!.plan
     // The app's fallback address is used only for the service's own port. A Kubernetes Service cannot reach another port of the pod that
     // listens only on loopback, so a mesh caller must not either.
     const app = furtherPort === undefined ? self.app : { ...self.app!, port: furtherPort, fallback: undefined }
-    const dialed = await dialer.dial({ app, localConnectTimeoutMs: self.localConnectTimeoutMs }, callerUri)
+    const dialed = app && (await dialer.dial(app, self, { isPartner, callerUri }))
     if (dialed?.ok) return toRawSocket(dialed.stream)
     record.cause = dialer.lastCause ?? { reason: 'app-unreachable', detail: dialed?.cause ?? '' }
     return undefined
@@ -65,7 +67,7 @@ export function serveInboundTcp(socket: TLSSocket | MuxStream, options: InboundT
     record.cause = options.enterQuotas()
     if (record.cause !== undefined) return void socket.destroy()
     socket.pause()
-    const stream = await (outside ? outside.dial(record) : dialApp())
+    const stream = await (outside ? outside.forCaller(isPartner).dial(record) : dialApp())
     if (!stream || !binding() || socket.destroyed || !authorize(true).allow || isObsolete()) {
       stream?.destroy()
       socket.destroy()

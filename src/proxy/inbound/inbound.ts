@@ -26,7 +26,7 @@ import { appChannelLimits, defaultHttp2Limits, type Http2Limits } from '../http2
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import type { AppAddress } from './app-address.ts'
 import { AppDialer, type DialApp } from './app-dialer.ts'
-import { appHttp2Pool, appPool, type AppHttp2Pool, type AppPool } from './app-pools.ts'
+import { appHttp2Pools, appPools, type AppHttp2Pool, type AppPool, type ByCaller } from './app-pools.ts'
 import { CalledTerms } from './called-terms.ts'
 import type { CalledAs } from '../../mesh/authorization/called-header.ts'
 import type { CallerObserver } from './caller-observer.ts'
@@ -128,8 +128,8 @@ export class Inbound {
   /** Sockets in their handshake by remote address and port, oldest first. A TLS socket does not expose the raw one below it. */
   readonly #handshakes = new Map<string, Socket>()
   readonly #appDialer: AppDialer
-  readonly #appPool: AppPool
-  readonly #appHttp2Pool: AppHttp2Pool
+  readonly #appPools: ByCaller<AppPool>
+  readonly #appHttp2Pools: ByCaller<AppHttp2Pool>
   readonly #quotas: CallQuotas
   readonly #failures: FailureLog
   readonly #accepted: Tally
@@ -162,8 +162,8 @@ export class Inbound {
     this.#http2Limits = { ...defaultHttp2Limits, ...options.limits }
     this.#appDialer = new AppDialer(this.#failures, options.dialApp, options.appBudget, options.appAddress)
     this.#appDialer.onFailure = options.onAppUnreachable
-    this.#appPool = appPool(options.binding, this.#appDialer)
-    this.#appHttp2Pool = appHttp2Pool(options.binding, this.#http2Limits, this.#appDialer)
+    this.#appPools = appPools(options.binding, this.#appDialer)
+    this.#appHttp2Pools = appHttp2Pools(options.binding, this.#http2Limits, this.#appDialer)
     this.#accepted = metrics.connections('inbound')
     this.#decisions = byDecision(label => metrics.decision(label))
     const requests = byDecision(label => metrics.requests('inbound', '', label))
@@ -194,8 +194,12 @@ export class Inbound {
   }
 
   /** HTTP/1.1 connections to the app. */
-  get appPool(): AppPool {
-    return this.#appPool
+  get appPools(): AppPool[] {
+    return [this.#appPools.local, this.#appPools.partners]
+  }
+
+  get #allAppPools(): (AppPool | AppHttp2Pool)[] {
+    return [...this.appPools, this.#appHttp2Pools.local, this.#appHttp2Pools.partners]
   }
 
   get muxSessions(): number {
@@ -309,7 +313,9 @@ export class Inbound {
 
   /** Returns a function that reports how many concurrent calls the app or outside service can be sent. */
   #capacity(protocol: string, outside: OutsideService | undefined): () => number {
-    if (outside === undefined) return isHttp2(protocol) ? () => this.#appHttp2Pool.capacity(appChannelLimits.maxStreams) : () => Infinity
+    const { local, partners } = this.#appHttp2Pools
+    const ofHttp2 = () => Math.min(local.capacity(appChannelLimits.maxStreams), partners.capacity(appChannelLimits.maxStreams))
+    if (outside === undefined) return isHttp2(protocol) ? ofHttp2 : () => Infinity
     return () => {
       const { maxConnections, maxConcurrentRequests } = outside.upstream.plan.limits
       return isHttpLike(protocol) ? maxConcurrentRequests : maxConnections
@@ -377,7 +383,7 @@ export class Inbound {
     link.meter.countBytes(stream)
     return serveHttp1(
       stream,
-      new InboundHttp1({ pool: this.#appPool, dialer: this.#appDialer, isIsthmusClient, ...this.#handlerOptions(tlsPeer, link), ...link }),
+      new InboundHttp1({ pools: this.#appPools, dialer: this.#appDialer, isIsthmusClient, ...this.#handlerOptions(tlsPeer, link), ...link }),
       this.#limits,
     )
   }
@@ -409,7 +415,7 @@ export class Inbound {
       inboundHttp2({
         ...this.#handlerOptions(tlsPeer, link),
         ...link,
-        pool: this.#appHttp2Pool,
+        pools: this.#appHttp2Pools,
         dialer: this.#appDialer,
         isIsthmusClient,
         flooded,
@@ -494,7 +500,7 @@ export class Inbound {
     this.#former.update(binding.plan)
     const appAddress = JSON.stringify(binding.plan.self.app)
     if (appAddress !== this.#appAddress) {
-      for (const pool of [this.#appPool, this.#appHttp2Pool]) {
+      for (const pool of this.#allAppPools) {
         pool.setKey(appAddress)
         pool.update(socket => (hasLostPin(socket, binding.plan.self.app) ? 'close' : 'keep'))
       }
@@ -574,8 +580,7 @@ export class Inbound {
     this.#former.close()
     this.#tlsServer.close()
     this.#options.connections.cut()
-    this.#appPool.close()
-    this.#appHttp2Pool.close()
+    for (const pool of this.#allAppPools) pool.close()
   }
 }
 

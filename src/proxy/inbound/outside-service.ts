@@ -11,6 +11,8 @@ export interface OutsideService {
   readonly upstream: Pick<Upstream, 'connect' | 'connectHttp2' | 'resume' | 'plan'>
   /** Replaces the Host of requests, if the service is registered by a host name. */
   readonly host: string | undefined
+  /** Returns the service as this kind of caller reaches it. Partners have their own connections if an instance is on loopback. */
+  forCaller(isPartner: boolean): OutsideService
   /** Counts an authorized request towards the limits, and sets its hash and timeout. Returns the refusal, if any. */
   enter(attempts: RequestAttempts, head: Hashable, record: RequestRecord): Refused | undefined
   /** Completes the record of a request. Must be called before `attempts.end`. */

@@ -17,6 +17,7 @@ import { Inbound } from '../inbound/inbound.ts'
 import { ProviderKeys } from '../keys/provider-keys.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
+import { PartnerDialer } from './partner-dialer.ts'
 import { ServiceDialer } from './service-dialer.ts'
 import { ServiceSubset } from './service-subset.ts'
 import { ConnectionSet } from '../io/connection-set.ts'
@@ -157,9 +158,10 @@ export class LinkedService {
     }
     const { dnsServers, metrics, logger, onProgress: onResolved } = this.#options
     const parts = { contexts: this.#contexts, metrics, logger, http2Limits: defaultHttp2Limits, outside: this.#dialer }
+    const partnerDialer = new PartnerDialer(this.#dialer, () => this.#plans!.linked.resource)
     for (const [name, plan] of plans) {
       if (plan === undefined || this.subsets.has(name)) continue
-      this.subsets.set(name, new ServiceSubset(plan, identity, { ...parts, dnsServers, failures: this.#failures, onResolved }))
+      this.subsets.set(name, new ServiceSubset(plan, identity, { ...parts, dnsServers, failures: this.#failures, onResolved, partnerDialer }))
     }
   }
 

@@ -5,6 +5,7 @@
  */
 import { isIP } from 'node:net'
 import { HostAddresses } from '../../lib/dial/host-addresses.ts'
+import { ipv4LoopbackOf, isIpv6Loopback } from '../../lib/dial/loopback.ts'
 import { defaultBalance } from '../../mesh/routing/balance-settings.ts'
 import { pickable } from '../../mesh/balance/picker.ts'
 import { pickerOf } from '../../mesh/balance/policy.ts'
@@ -21,6 +22,7 @@ import type { ProxyIdentity } from '../identity/tls.ts'
 import type { OutsideService } from '../inbound/outside-service.ts'
 import { isUnreached } from '../telemetry/call-facts.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
+import type { OutsideDialer } from '../upstream/upstream-dialer.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import { Upstream, type UpstreamParts } from '../upstream/upstream.ts'
 import type { ResolvedEndpoint } from './service-dialer.ts'
@@ -30,6 +32,8 @@ export interface SubsetOptions extends UpstreamParts {
   failures: FailureLog
   /** Called when `isResolved` may have changed. */
   onResolved: () => void
+  /** Replaces `outside` for partners. Absent in the subset that serves only partners. */
+  partnerDialer: OutsideDialer | undefined
 }
 
 const settings: TimeSettings = {
@@ -43,7 +47,7 @@ export class ServiceSubset implements OutsideService {
   readonly upstream: Upstream
   host: string | undefined
   /** True once each host name has been looked up. Until then, the upstream keeps its previous endpoints. */
-  isResolved = false
+  #isResolved = false
   readonly #options: SubsetOptions
   readonly #hosts = new Map<string, HostAddresses>()
   /** The plan as received, with its host names unresolved. */
@@ -51,6 +55,8 @@ export class ServiceSubset implements OutsideService {
   /** Required by `Upstream`, although the dialer for outside services does not use it. */
   readonly #identity: ProxyIdentity
   #dialerKey: string | undefined
+  /** The same instances with separate connections for partners. It exists once an instance has been on loopback. */
+  #ofPartners: ServiceSubset | undefined
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, options: SubsetOptions) {
     this.#options = options
@@ -63,6 +69,7 @@ export class ServiceSubset implements OutsideService {
 
   /** Applies a new plan, which must have the same protocol. */
   update(plan: UpstreamPlan): void {
+    this.#ofPartners?.update(plan === this.#plan ? this.#ofPartners.#plan : planOfPartners(plan))
     const key = this.#options.outside?.key
     // Replaces the connections that were opened with other TLS settings.
     if (key !== this.#dialerKey) this.upstream.update(this.upstream.plan, this.#identity)
@@ -70,6 +77,10 @@ export class ServiceSubset implements OutsideService {
     if (plan === this.#plan) return
     this.#plan = plan
     this.#follow()
+  }
+
+  forCaller(isPartner: boolean): ServiceSubset {
+    return (isPartner && this.#ofPartners) || this
   }
 
   enter(attempts: RequestAttempts, head: Hashable, record: RequestRecord): Refused | undefined {
@@ -107,11 +118,13 @@ export class ServiceSubset implements OutsideService {
 
   reportFailure(address: string): void {
     for (const host of this.#hosts.values()) host.reportFailure(address)
+    this.#ofPartners?.reportFailure(address)
   }
 
   close(hasSuccessor = false): void {
     for (const host of this.#hosts.values()) host.close()
     this.upstream.close({ hasSuccessor })
+    this.#ofPartners?.close(hasSuccessor)
   }
 
   get #cause(): Cause {
@@ -141,25 +154,40 @@ export class ServiceSubset implements OutsideService {
     this.#resolve()
   }
 
+  get isResolved(): boolean {
+    return this.#isResolved && this.#ofPartners?.isResolved !== false
+  }
+
   get awaitsDns(): boolean {
     return [...this.#hosts.values()].some(each => each.isUnanswered)
   }
 
   #resolve(): void {
-    this.isResolved = [...this.#hosts.values()].every(({ addresses }) => addresses !== undefined)
-    if (!this.isResolved) return
+    this.#isResolved = [...this.#hosts.values()].every(({ addresses }) => addresses !== undefined)
+    if (!this.#isResolved) return
+    const { partnerDialer } = this.#options
     const healthy = this.#instances.flatMap(instance => {
       const hostName = nameOf(instance)
-      const addresses = this.#hosts.get(hostName ?? '')?.addresses
+      // A name such as localhost must not lead a partner to ::1, where no source address helps.
+      const addresses = this.#hosts.get(hostName ?? '')?.addresses?.filter(each => partnerDialer || !isIpv6Loopback(each))
       return addresses?.map((address): ResolvedEndpoint => ({ ...instance, id: `${instance.id}/${address}`, address, hostName })) ?? [instance]
     })
     const all = [...this.#plan.endpoints.filter(each => !each.healthy), ...healthy]
     const [name = ''] = this.#hosts.keys()
     this.host = name !== '' && validHost(name) && !this.#plan.resource.keepsHost ? name : undefined
     const distinct = [...new Map(all.map(each => [addressOf(each), each])).values()]
+    if (partnerDialer && distinct.some(({ address }) => ipv4LoopbackOf(address) || isIpv6Loopback(address))) {
+      const options = { ...this.#options, outside: partnerDialer, partnerDialer: undefined }
+      this.#ofPartners ??= new ServiceSubset(planOfPartners(this.#plan), this.#identity, options)
+    }
     this.upstream.update(withEndpoints(this.#plan, distinct, this.upstream.plan), this.#identity)
     this.#options.onResolved()
   }
+}
+
+/** Gauges are registered by the name of an upstream, so two upstreams cannot have the same name. */
+function planOfPartners(plan: UpstreamPlan): UpstreamPlan {
+  return { ...plan, name: `${plan.name}~partners` }
 }
 
 function withEndpoints(plan: UpstreamPlan, endpoints: Endpoint[], before: UpstreamPlan | undefined): UpstreamPlan {

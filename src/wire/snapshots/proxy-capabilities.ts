@@ -39,7 +39,7 @@ export const ownCapabilities: Capabilities = new Set(
 )
 
 /** An agent declares these for its xDS clients, which are Envoys or gRPC libraries. */
-export const xdsCapabilities: Capabilities = new Set(ofEnvoy)
+export const xdsCapabilities: Capabilities = new Set(ofEnvoy.filter(each => each !== 'host-source' || process.platform === 'linux'))
 
 export function capabilityHeaders(capabilities: Capabilities): Record<string, string> {
   return {

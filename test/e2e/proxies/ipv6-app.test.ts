@@ -1,4 +1,4 @@
-// A sidecar reaches an app that listens only on ::1, and never another program there. With real processes.
+// A sidecar connects to ::1 only where that is stated, or for the app that it runs. With real processes.
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'
 import t from 'tap'
@@ -14,7 +14,7 @@ if (!(await canListen('::1', 0))) {
 
 const cluster = await ClusterProcess.start('dc1')
 t.teardown(() => cluster.stop())
-const names = ['vite', 'restarting', 'claimed', 'sourced', 'forgotten'] as const
+const names = ['vite', 'child', 'down', 'sourced', 'forgotten'] as const
 const [exposed, ...free] = await freePorts(1 + 2 * names.length)
 const appPort = (name: (typeof names)[number]) => free[2 * names.indexOf(name)]!
 const upstreamPort = (name: (typeof names)[number]) => free[2 * names.indexOf(name) + 1]!
@@ -42,34 +42,28 @@ await registerWeb(
 )
 await cluster.proxy('web', 'sidecar', '--for', 'web')
 
-await t.test('calls, the default check and an exposed path reach ::1', async t => {
+await t.test('calls, the default check and an exposed path reach an app that is stated to be at ::1', async t => {
   await listen(appPort('vite'), '::1', 'vite')
   const Paths = [{ Path: '/health', ListenerPort: exposed, LocalPathPort: appPort('vite') }]
   await cluster.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'vite', Protocol: 'http', Expose: { Paths } })
-  await cluster.proxy('vite', 'sidecar', '--as', 'vite', '--port', String(appPort('vite')))
+  await cluster.proxy('vite', 'sidecar', '--as', 'vite', '--port', String(appPort('vite')), '--source-address', '::1')
   await until('the app answers', async () => (await call(upstreamPort('vite'), '/')).text === 'vite')
   t.match(await checkOf('vite'), { Status: 'passing', Output: '[::1]' })
   t.equal((await call(exposed!, '/health')).text, 'vite')
 })
 
-await t.test('while an app of 127.0.0.1 is down, a program on ::1 gets none of its calls', async t => {
-  await listen(appPort('restarting'), '::1', 'other')
-  const app = await listen(appPort('restarting'), '127.0.0.1', 'app')
-  await register('restarting', appPort('restarting'))
-  await cluster.proxy('restarting', 'sidecar', '--for', 'restarting')
-  await until('the app answers', async () => (await call(upstreamPort('restarting'), '/')).text === 'app')
-  await once(app.close(), 'close')
-  await fails('restarting')
-  t.equal((await call(upstreamPort('restarting'), '/')).status, 503)
+await t.test('the app of isthmus run may listen on ::1', async t => {
+  const app = `require('node:http').createServer((_, response) => response.end('child')).listen(${appPort('child')}, '::1')`
+  await cluster.proxy('child', 'run', '--as', 'child', '--port', String(appPort('child')), '--', process.execPath, '-e', app)
+  t.ok(await until('the app answers', async () => (await call(upstreamPort('child'), '/')).text === 'child'))
 })
 
-await t.test('a port that another service has registered on ::1 is left to it', async t => {
-  await listen(appPort('claimed'), '::1', 'other')
-  await register('owner', appPort('claimed'), { LocalServiceAddress: '::1' })
-  await register('claimed', appPort('claimed'))
-  await cluster.proxy('claimed', 'sidecar', '--for', 'claimed')
-  await fails('claimed')
-  t.equal((await call(upstreamPort('claimed'), '/')).status, 503)
+await t.test('while an app of 127.0.0.1 is down, a program on ::1 gets none of its calls', async t => {
+  await listen(appPort('down'), '::1', 'other')
+  await register('down', appPort('down'))
+  await cluster.proxy('down', 'sidecar', '--for', 'down')
+  await fails('down')
+  t.equal((await call(upstreamPort('down'), '/')).status, 503)
 })
 
 await t.test('with a source address, neither the check nor the sidecar uses ::1', async t => {

@@ -97,8 +97,7 @@ await t.test('share exports and allows atomically, and leaves other callers alon
   t.match(await cli('share api d* --with web@east'), { code: 1, stderr: /wildcard/ })
   t.match(await cli('share api --with web'), { code: 1, stderr: /SERVICE@PEER/ })
   t.equal(await entries(), before)
-  const [shared] = await Promise.all(['east', 'north'].map(peer => must(`share api one rpc db --with web@${peer}`)))
-  t.match(shared!.stderr, /the app of db sees the partner as 127.0.0.1/)
+  await Promise.all(['east', 'north'].map(peer => must(`share api one rpc db --with web@${peer}`)))
   for (const each of [east, north]) {
     for (const port of [each.api, each.one]) await becomes(port, 200)
     await until('db answers', async () => (await exchange(each.db, 'x')) === 'x')

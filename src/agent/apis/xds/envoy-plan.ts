@@ -25,6 +25,7 @@ import { bytesOf, readJson } from '../../../wire/envoy/messages.ts'
 import { parseKeySet } from '../../../wire/jwt/jwt-verifier.ts'
 import type { Resources } from './exchange.ts'
 import { Keyring } from './keyring.ts'
+import { PartnerSources } from './partner-sources.ts'
 import { RefusedSettings } from './refused-settings.ts'
 import { RevocationWatch } from './revocation-watch.ts'
 
@@ -74,6 +75,7 @@ export class EnvoyPlan {
   /** The snapshot and plan of the last translation, and the encoded resources that it produced. */
   #translated: (Compiled & { resources: Resources }) | undefined
   readonly #refused: RefusedSettings
+  readonly #sources = new PartnerSources()
   readonly #expiring = new ExpiringIntentions()
   readonly #destinations = new DestinationAddresses()
   #resolving: NodeJS.Timeout | undefined
@@ -229,7 +231,7 @@ export class EnvoyPlan {
     if (grpcProviders && plan.kind === 'sidecar') return translateForGrpc(plan, grpcProviders, surroundings, this.#configuration)
     const keys = this.#keyring?.keys
     const usable = { ...plan, self: this.#refused.usable(plan.self) }
-    const around = { ...surroundings, destinations: this.#destinations.all, ...this.#options.traits }
+    const around = { ...surroundings, destinations: this.#destinations.all, partnerSource: this.#sources.of, ...this.#options.traits }
     return keys && translate(usable, keys, around, this.#configuration, this.#revocations.current)
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Refuses a write after which a partner's call would reach a route's target without a term of the name that it called, because a connected
- * proxy cannot enforce that term there. Only a write that opens the route or loosens its target is refused, never one that ends access.
+ * Refuses a write after which partners would get more than was shared: an app would take them for local clients, or their calls would reach
+ * a route's target without a term of the name that they called. Only a write that opens access is refused, never one that ends it.
  */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { MeshError } from '../../../lib/errors.ts'
@@ -16,6 +16,7 @@ import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import type { ConcernedProxies, ProxyStream } from '../../../wire/cluster/server-link.ts'
 import { chainNames, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import { withAffectedPeers } from '../../state/catalog/tables/peer-topics.ts'
+import { refuseLocalPartners } from './local-partners.ts'
 import { proxiesOfRoutes, sharingView, storedEntries, type SharingSource, type SharingView } from './sharing-view.ts'
 
 const reviewedKinds = new Set(['service-router', 'service-splitter', 'service-resolver', 'service-intentions', 'exported-services'])
@@ -27,9 +28,9 @@ interface Risk {
 }
 
 /** `streams` is called only if the write makes a term depend on the proxies. */
-export async function demandKeptTerms(
+export async function reviewOpenedAccess(
   written: readonly ConfigEntry[],
-  source: SharingSource,
+  source: SharingSource & { isTemporary: boolean },
   streams: (concerned: ConcernedProxies) => Promise<ProxyStream[]>,
 ): Promise<void> {
   const stored = storedEntries(source.tables)
@@ -38,6 +39,8 @@ export async function demandKeptTerms(
     .map(each => expanded(each, { partition: source.tables.partitionName, get: stored }))
   const get: EntrySet['get'] = (kind, name) =>
     (entries.find(each => each.kind === kind && isSameName(each.name, name)) as never) ?? stored(kind, name)
+  if (entries.length === 0) return
+  if (!source.isTemporary) refuseLocalPartners(entries, source, get)
   const risks = [...newRisks(entries, sharingView(source), sharingView(source, get))]
   if (risks.length === 0) return
   const names = [...new Set(risks.map(each => each.access.name))]

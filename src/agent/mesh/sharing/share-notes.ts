@@ -1,5 +1,5 @@
 /** The warnings for a share. The share command and the Kubernetes Share resource both use them. */
-import { sourceAddressNotes } from '../../state/catalog/source-address-notes.ts'
+import { amqpNotes } from './local-partners.ts'
 import { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Shared } from './share-request.ts'
 import type { SharingView } from './sharing-view.ts'
@@ -31,7 +31,7 @@ export function shareNotes(
     )
     for (const caller of callers) notes.push(...wildcardNotes(service, caller, view), ...routeNotes(view.access.of(caller, service), view))
     // The catalog does not have the address of an app yet, so `share --app` adds these notes itself.
-    if (!protocol) notes.push(...sourceAddressNotes(service, tables))
+    if (!protocol) notes.push(...amqpNotes(tables.connectInstances(service).value))
   }
   const present = new Set(visible.connectInstances(services[0]!).value.flatMap(each => memberNamesOf(each.service.meta)))
   const absent = members.filter(each => !present.has(each))

@@ -39,7 +39,7 @@ import { callingPartitions } from '../../state/catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
 import { omitsCerts } from '../../../mesh/config/forwarded-certs.ts'
 import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
-import { sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
+import { isSourceAddress, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { withoutHostSource } from '../../../mesh/snapshot/without-host-source.ts'
 import { failsOver } from '../../state/catalog/entries/chains.ts'
 
@@ -135,6 +135,7 @@ function sidecarSelf(
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   const expose = firstPaths(proxy.expose.paths, permittedPaths(defaults, proxy.localServicePort), global?.expose.paths)
   const hostWide = hostWideOf(instance)
+  const serviceSourceAddress = defaults?.meta?.[sourceAddressMeta]
   const othersIpv6Ports = ipv6PortsOfOthers(instance, [proxy.localServicePort ?? 0, ...expose.map(each => each.localPathPort)], tables)
   return {
     proxyId: instance.service.id,
@@ -146,7 +147,8 @@ function sidecarSelf(
     protocol: builder.read(tables.protocol(service)),
     listen: listenAddress(instance),
     lanNamesOnWan: false,
-    app: appOf(instance.service, defaults?.meta?.[sourceAddressMeta]),
+    app: appOf(instance.service, serviceSourceAddress),
+    ...(isSourceAddress(serviceSourceAddress) && { serviceSourceAddress }),
     ...(isManaged(instance.service) && { isManaged: true }),
     ...hostOf(instance.service, hostHeaderOf(defaults)),
     ...(omitsCerts(defaults) && { omitsCerts: true }),

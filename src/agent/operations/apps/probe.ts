@@ -99,7 +99,7 @@ function nginxFault(reply: string): TlsFault | undefined {
   return text === undefined ? undefined : clientCertificateFault(`it answers "400 ${text}"`)
 }
 
-const dial = (app: AppTarget, connect = dialApp) => dialFromSource(app, connectMs, connect)
+const dial = (app: AppTarget, connect = dialApp) => dialFromSource(app, at => connect(at, connectMs))
 
 /** Returns the app's first bytes, or undefined if it closes the connection or stays silent. */
 function exchange(socket: Socket, name: DialectName, host: string): Promise<string | undefined> {

@@ -15,6 +15,7 @@ import { proxyKey } from '../../../wire/proxies/traffic-report.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import { entriesTo } from '../../state/catalog/entries/intention-entries.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { isOpenToPartners, localPartnerProblem } from '../../mesh/sharing/local-partners.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { type ServingProxy, forgedPartnerNote } from './forged-partner.ts'
 import type { Found } from './problems.ts'
@@ -75,7 +76,8 @@ const rules: Rule[] = [
   { affects: capabilities => lacks('partner-header')(capabilities) || runsEnvoy(capabilities), find: forgedPartner },
 ]
 
-export function* capabilityProblems({ tables, heard }: TrafficScene, by: Authorizer): Generator<Found> {
+export function* capabilityProblems(scene: TrafficScene, by: Authorizer, isTemporary: boolean): Generator<Found> {
+  const { tables, heard } = scene
   const streams = streamCapabilities(heard)
   const proxies = [...tables.services().value.keys()]
     .flatMap(name => (by.allows('service', 'read', name) ? tables.instances(name).value : []))
@@ -83,6 +85,7 @@ export function* capabilityProblems({ tables, heard }: TrafficScene, by: Authori
       ({ node, service }) =>
         streams.get(proxyKey(node.node, service.id))?.map(capabilities => ({ node: node.node, proxy: service, capabilities })) ?? [],
     )
+  if (!isTemporary) yield* localPartners(proxies, scene, by)
   for (const { affects, find, isOnce } of rules) {
     const reported = new Set<string>()
     for (const serving of proxies) {
@@ -103,6 +106,18 @@ function outdatedProxy(proxy: NodeService): Found {
     text: `Partners may reach more than was shared, because ${earlier(proxy)}.`,
     advice: 'Upgrade and restart both; on a host of "isthmus up", repeat that command.',
   }
+}
+
+function* localPartners(proxies: readonly ServingProxy[], scene: TrafficScene, by: Authorizer): Generator<Found> {
+  const reported = new Set<string>()
+  for (const { proxy, capabilities } of proxies)
+    for (const service of servicesOf(proxy, scene.tables)) {
+      const traits = { isLinux: capabilities.has('host-source'), isEnvoy: capabilities.has('envoy') }
+      const problem = !reported.has(service) && localPartnerProblem(service, proxy, scene.tables, traits)
+      if (!problem || !by.allows('service', 'read', service) || !isOpenToPartners(service, scene)) continue
+      reported.add(service)
+      yield { kind: 'not-enforced', severity: 'critical', ...problem }
+    }
 }
 
 function unservedApp({ service, proxy }: NodeService): Found | undefined {

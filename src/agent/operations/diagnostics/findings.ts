@@ -94,7 +94,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
     ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
     ...guestProblems(scene, by, namesServer),
     ...leftSidecarProblems(left, by),
-    ...capabilityProblems(scene, by),
+    ...capabilityProblems(scene, by, facts.isTemporary),
     ...unenforcedProblems(scene.tables, by),
     ...openRestrictionProblems(facts.openRestrictions, scene.tables, by),
     ...ofPlatform.filter(({ service }) =>

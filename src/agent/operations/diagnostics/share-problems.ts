@@ -12,7 +12,6 @@ import { resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.t
 import type { ShareRow } from '../../../wire/sharing/shares.ts'
 import { isTerminating } from '../../state/catalog/entries/linked-services.ts'
 import { servingInstances } from '../../state/catalog/liveness-check.ts'
-import { isRouted } from '../../state/catalog/source-address-notes.ts'
 import { VisibleTables } from '../../state/catalog/tables/visible-tables.ts'
 import { shareRows } from '../../mesh/sharing/share-rows.ts'
 import { type SharingView, sharingView } from '../../mesh/sharing/sharing-view.ts'
@@ -104,7 +103,8 @@ const isOfService = ({ verdict, steps }: WhyReport) => {
 function* ofService(rows: readonly ShareRow[], { scene: { tables }, explain }: Facts, by: Authorizer): Generator<Found> {
   const { Service: service, Caller, Peer } = rows.find(row => !tables.peering(row.Peer).value?.guest) ?? rows[0]!
   const instances = tables.connectInstances(service).value
-  const isPlain = !isRouted(service, tables) && !tables.configEntry('service-resolver', service).value && !instances.some(isTerminating)
+  const isRouted = (['service-router', 'service-splitter', 'service-resolver'] as const).some(kind => tables.configEntry(kind, service).value)
+  const isPlain = !isRouted && !instances.some(isTerminating)
   if (isPlain && servingInstances(instances).healthy > 0) return
   // An export without a caller may be meant only for discovery, and a partner that has not accepted yet cannot call.
   const isNeeded = rows.some(row => row.Caller !== '' && tables.trustBundle(row.Peer).value)

@@ -25,7 +25,7 @@ import type { Store } from '../../state/store/store.ts'
 import { leftNodes } from '../../operations/diagnostics/left-sidecars.ts'
 import { Traffic, type TrafficOptions } from '../../operations/diagnostics/traffic.ts'
 import { RestrictionReview } from '../../mesh/traffic/open-restrictions.ts'
-import { demandKeptTerms } from '../../mesh/sharing/route-review.ts'
+import { reviewOpenedAccess } from '../../mesh/sharing/route-review.ts'
 import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import { ShareExpiry } from '../../mesh/sharing/share-expiry.ts'
 
@@ -114,8 +114,8 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     closing.keep(traffic.reports)
     const parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
     review.parts = parts
-    configEntries.reviewRoutes = written =>
-      demandKeptTerms(written, { tables, datacenter }, async concerned => (await proxyStreams(parts, concerned)).streams)
+    configEntries.reviewAccess = written =>
+      reviewOpenedAccess(written, { tables, datacenter, isTemporary: dataPlace(config) === undefined }, async concerned => (await proxyStreams(parts, concerned)).streams)
     return traffic
   }
   return { snapshots, names, catalogDuties, peeringDuties, openTraffic }

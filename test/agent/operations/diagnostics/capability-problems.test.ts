@@ -15,7 +15,7 @@ const earlier = [...ownCapabilities].filter(each => each !== 'partner-header' &&
 
 function problems(names: Iterable<string>): string {
   const heard = [{ capabilities: [{ names: [...names], proxies: [proxyKey('n1', 'api-sidecar-proxy')] }] }]
-  return Array.from(capabilityProblems({ tables: world.tables, heard } as any, managementAuthorizer), each => each.text).join('\n')
+  return Array.from(capabilityProblems({ tables: world.tables, heard } as any, managementAuthorizer, true), each => each.text).join('\n')
 }
 
 t.test('a proxy that lets a forged partner header through is named', async t => {

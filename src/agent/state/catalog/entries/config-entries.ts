@@ -21,7 +21,7 @@ import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { importsFormat } from '../open-store.ts'
 import { storeLimits, type Compare, type CompareRange, type Op, type Store } from '../../store/store.ts'
 import type { Alongside } from '../pending-changes.ts'
-import { beginsChain, chainNames, demandValidChains, concernsChains } from './chains.ts'
+import { beginsChain, demandValidChains, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange, withRoutes } from './change-view.ts'
 import { commit, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from '../commit.ts'
 import { providersOfEntry } from '../../../../mesh/edge/edge-tokens.ts'
@@ -81,8 +81,8 @@ export class ConfigEntries {
    * `overridden` lists the peers whose Kubernetes resources the change suspends.
    */
   beforeChange: ((current: ConfigEntry, next: ConfigEntry | undefined, overridden: readonly string[]) => void) | undefined
-  /** Hook that runs before a write which may open a route to partners. It throws if proxies would not enforce their terms there. */
-  reviewRoutes: ((written: readonly ConfigEntry[]) => Promise<void>) | undefined
+  /** Hook that runs before a write which may open access to partners. It throws if they would get more than is shared. */
+  reviewAccess: ((written: readonly ConfigEntry[]) => Promise<void>) | undefined
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
@@ -107,7 +107,7 @@ export class ConfigEntries {
   async write(entry: ConfigEntry, cas?: number, { isComplete = false, exposesOwnPortOnly = false } = {}): Promise<boolean> {
     const given = { ...this.#checked(entry), ...(exposesOwnPortOnly && ownPortMark) }
     const name = configEntryName(given)
-    await this.reviewRoutes?.([keepRestrictions(isComplete ? undefined : this.#stored(given.kind, name), given)])
+    await this.reviewAccess?.([keepRestrictions(isComplete ? undefined : this.#stored(given.kind, name), given)])
     const isWritten = await this.#commit<boolean | 'needs-revocations'>(given.kind, () => {
       const current = this.#stored(given.kind, name)
       const next = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
@@ -152,8 +152,7 @@ export class ConfigEntries {
    * returns the entries that differ.
    */
   async changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false, alongside?: () => Alongside): Promise<ShareChange[]> {
-    if (this.reviewRoutes && chainNames(this.#tables).value.length > 0)
-      await this.reviewRoutes(compute(withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(asWritten))
+    await this.reviewAccess?.(compute(withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(asWritten))
     return this.#changeShares(compute, { isDryRun, alongside })
   }
 

@@ -6,7 +6,6 @@ import { addWarnings, advised, isthmus, isthmusThere } from '../../../../../lib/
 import { hasMoved } from '../../../../../mesh/access/share-app.ts'
 import { parseAppUrl } from '../../../../../mesh/catalog/app-url.ts'
 import { App, withChange, appPortOf, appTlsOf } from '../../../../../mesh/catalog/managed-service.ts'
-import { Node } from '../../../../../mesh/catalog/node.ts'
 import { NodeService, ProxyConfig } from '../../../../../mesh/catalog/service.ts'
 import { hostService } from '../../../../../mesh/catalog/single-host.ts'
 import { sourceAddressMeta } from '../../../../../mesh/catalog/source-address.ts'
@@ -20,7 +19,7 @@ import { appStatements, appNotes } from '../../../../operations/apps/app-notes.t
 import { type Probed, probeApp } from '../../../../operations/apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../../operations/apps/resolve-app.ts'
 import { partnersFormat } from '../../../../state/catalog/open-store.ts'
-import { sourceAddressNotes } from '../../../../state/catalog/source-address-notes.ts'
+import { amqpNotes } from '../../../../mesh/sharing/local-partners.ts'
 import { forgetApp, presentApp, sharedAs, otherHosts } from '../../../../mesh/sharing/apps.ts'
 import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
 import { appOf } from '../../../../mesh/snapshots/sidecar.ts'
@@ -56,7 +55,7 @@ const shareStep = clusterStep(
     const sidecar = NodeService.parse({ kind: 'connect-proxy', id: '', service, proxy })
     const ofApp = differences(before ? appStatements(service, before, formerProtocol) : [], appStatements(service, proxy, ''))
     Object.assign(result, joinedDiffs(diffed(ofApp), result))
-    result.Warnings.push(...sourceAddressNotes(service, tables, [{ node: Node.parse({ node }), service: sidecar, checks: [] }]))
+    result.Warnings.push(...amqpNotes([{ service: sidecar }]))
     for (const other of otherHosts(node, service, tables))
       addWarnings(
         result,

@@ -59,7 +59,12 @@ export function isElsewhere({ address }: Pick<AgentClient, 'address'>): boolean 
 
 /** Set `inherits` if this process takes over the sockets of a running proxy, and `runsApp` if it starts the app. */
 export async function chooseRegistration(
-  { file: source, kind, inherits = false, runsApp = false }: { file: ServiceSource; kind: ProxyKind; inherits?: boolean; runsApp?: boolean },
+  {
+    file: source,
+    kind,
+    inherits = false,
+    runsApp = false,
+  }: { file: ServiceSource; kind: ProxyKind; inherits?: boolean; runsApp?: boolean },
   flags: PlaceFlags,
   client: AgentClient,
   context: UserStreams,

@@ -27,7 +27,12 @@ export function sourceName(source: ServiceSource): string {
 }
 
 /** `scripts`: whether its checks may run programs. `runsApp` is true if this process starts the app. */
-export async function readService(source: ServiceSource, context: UserStreams, scripts: ScriptSource, runsApp = false): Promise<FileService> {
+export async function readService(
+  source: ServiceSource,
+  context: UserStreams,
+  scripts: ScriptSource,
+  runsApp = false,
+): Promise<FileService> {
   const file = sourceName(source)
   const found = typeof source === 'string' ? await definitionsOf([source], context) : [source]
   if (found.length !== 1) throw new UserError(`${file} defines ${found.length} services; a proxy is for one: give each a file of its own`)

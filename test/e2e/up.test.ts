@@ -55,7 +55,11 @@ await t.test('isthmus up', { skip: needsLinux('further loopback addresses') }, a
     await until('it has expired', async () => Date.now() > Date.parse(decodeInvitation(expiring).expiresAt))
     t.match(await acme.run('accept -', expiring), refused(/vendor belongs to a peer/), 'the name in it replaces no peer')
     t.match(await acme.run('accept - --name other --invited-as late', expiring), refused(/expired at/))
-    t.match(await acme.run('accept - --name other --invited-as late', forged(expiring, '', '')), refused(/for a new one/), 'the inviter enforces the expiry')
+    t.match(
+      await acme.run('accept - --name other --invited-as late', forged(expiring, '', '')),
+      refused(/for a new one/),
+      'the inviter enforces the expiry',
+    )
     t.notMatch((await acme.run('peering list')).stdout, 'other', 'a refusal leaves no peering')
     t.match(await acme.run('accept - --renew', invitation), refused(/used already/))
     await acme.run('share secret --with web@former')

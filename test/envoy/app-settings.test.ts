@@ -169,7 +169,11 @@ for (const isEnvoy of [false, true]) {
       t.match(await register({ Config: { isthmus_source_address: '::1' } }), { status: 400, text: 'the app is not at ::1' })
       t.match(await register({ ...Proxy, LocalServiceAddress: 'localhost' }), { status: 400, text: 'needs an app at an IPv4 address' })
       await register({ Config: { isthmus_source_address: 'host' }, LocalServicePort: 5672 })
-      t.match((await cluster.cli('share', 'db', '--with', 'web@east')).stderr, 'log in as guest', 'no source address helps at the port of AMQP')
+      t.match(
+        (await cluster.cli('share', 'db', '--with', 'web@east')).stderr,
+        'log in as guest',
+        'no source address helps at the port of AMQP',
+      )
       t.match(
         (await register({})).headers['x-isthmus-note'],
         'removes Proxy.Config.isthmus_source_address',

@@ -19,7 +19,8 @@ t.test('routes with Envoys', { skip }, async t => {
   const { west, must } = scene
   const app = createServer((_request, response) => response.end('shop'))
   await once(app.listen(0, '127.0.0.1').unref(), 'listening')
-  const register = (service: object) => west.api('PUT', '/v1/agent/service/register', { Check: { TTL: '1h', Status: 'passing' }, ...service })
+  const register = (service: object) =>
+    west.api('PUT', '/v1/agent/service/register', { Check: { TTL: '1h', Status: 'passing' }, ...service })
   const write = (Kind: string, Name: string, fields: object) => west.api('PUT', '/v1/config', { Kind, Name, ...fields }, true)
   const intend = (name: string, terms: object, JWT?: object) =>
     write('service-intentions', name, { JWT, Sources: [{ Name: 'web', Peer: eastName, Limits: {}, ...terms }] })
@@ -80,7 +81,10 @@ t.test('routes with Envoys', { skip }, async t => {
     const gateway = await startEnvoy(t, { cluster: west, grpcPort }, 'gw')
     const Permissions = [{ Action: 'allow', HTTP: { PathPrefix: '/v1/admin' }, JWT: requiresLogin }, ...onlyV1.Permissions]
     await intend('alias', { Permissions })
-    const Routes = ['/v1', '/v2'].map(PathPrefix => ({ Match: { HTTP: { PathPrefix } }, Destination: { Service: 'api', PrefixRewrite: '/new' } }))
+    const Routes = ['/v1', '/v2'].map(PathPrefix => ({
+      Match: { HTTP: { PathPrefix } },
+      Destination: { Service: 'api', PrefixRewrite: '/new' },
+    }))
     t.equal((await write('service-router', 'alias', { Routes })).status, 200, 'the route is accepted')
     await reach(200, '/v1/x')
     t.equal(await status('/v2/x'), 403, 'a path outside the share')

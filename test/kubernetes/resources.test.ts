@@ -232,5 +232,8 @@ t.test('a dialer refuses an invitation for another name, and shows a hold in its
   putToken(await north.parts.peerings.generateToken({ peerName: 'east' }))
   t.match(await east.apply('isthmus', 'peeringdialers/west', spec), /^False west is held.*peering update --name west --inherit/)
   await east.parts.peerings.update('west', {}, true)
-  await t.resolves(eventually(() => east.synced(path) === 'True'), 'the confirmation reaches the status')
+  await t.resolves(
+    eventually(() => east.synced(path) === 'True'),
+    'the confirmation reaches the status',
+  )
 })

@@ -204,11 +204,11 @@ export class ClusterProcess {
     return { code, stdout: Buffer.concat(out).toString(), stderr: Buffer.concat(err).toString() }
   }
 
-  /** Starts `isthmus sidecar` or `isthmus gateway`; resolves when its admin server reports ready. */
-  async proxy(name: string, command: 'sidecar' | 'gateway', ...args: string[]): Promise<Running> {
+  /** Starts `isthmus sidecar`, `gateway` or `run`; resolves when its admin server reports ready. */
+  async proxy(name: string, command: 'sidecar' | 'gateway' | 'run', ...args: string[]): Promise<Running> {
     const [admin] = (await freePorts(1)) as [number]
     const own = ['--admin', `127.0.0.1:${admin}`, '--pid-file', this.#pidFile(name)]
-    const running = start(process.execPath, [this.#program, command, ...args, ...own], {
+    const running = start(process.execPath, [this.#program, command, ...own, ...args], {
       ISTHMUS_HTTP_ADDR: `127.0.0.1:${this.ports.http}`,
       // Proxies keep their certificate there if the agent is not a server.
       XDG_CACHE_HOME: join(this.directory, 'cache'),

@@ -152,11 +152,13 @@ async function dial(scope: Scope, { metadata }: CustomResource, secret: TokenSec
     meta: { ...meta, [digestMeta]: digest },
     invitedAs: metadata.annotations?.[invitedAsAnnotation],
   }
-  const issuer = await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request)).catch((error: unknown) => {
-    if (!(error instanceof MeshError) || error.reason !== 'other-invitee') throw error
-    const confirm = `kubectl annotate ${meta[sourceMeta]} -n ${metadata.namespace} --overwrite ${invitedAsAnnotation}=${error.detail}`
-    throw invalid(`the invitation is for ${error.detail}, which is not the name of this cluster. If it is meant for you, run: ${confirm}`)
-  })
+  const issuer = await asResource(meta[sourceMeta]!, 'peering establish', () => parts.peerings.establish(request)).catch(
+    (error: unknown) => {
+      if (!(error instanceof MeshError) || error.reason !== 'other-invitee') throw error
+      const confirm = `kubectl annotate ${meta[sourceMeta]} -n ${metadata.namespace} --overwrite ${invitedAsAnnotation}=${error.detail}`
+      throw invalid(`the invitation is for ${error.detail}, which is not the name of this cluster. If it is meant for you, run: ${confirm}`)
+    },
+  )
   await postWarnings(scope, metadata.name, issuer)
 }
 

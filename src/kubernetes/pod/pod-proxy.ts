@@ -124,7 +124,9 @@ async function startNamedProxy(pod: OwnPod, own: OwnName, logger: Logger, signal
   const sidecar =
     config.mode === 'gateway'
       ? undefined
-      : await (await import('../../proxy/sidecar.ts')).startSidecar({ ...options, httpProxy, isInPod: true, annotatedSource: config.sourceAddress, observer: reporter })
+      : await (
+          await import('../../proxy/sidecar.ts')
+        ).startSidecar({ ...options, httpProxy, isInPod: true, annotatedSource: config.sourceAddress, observer: reporter })
   const proxy = sidecar ?? (await (await import('../../proxy/mesh-gateway.ts')).startGateway(options))
   const serving = new AbortController()
   registration.hurry('proxy', serving.signal)

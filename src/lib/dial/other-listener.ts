@@ -11,6 +11,7 @@ export function earlierOtherListener(text: string): string | undefined {
 
 export function otherListenerAdvice(at: string): string {
   const address = at.replace(/^\[|\]?:\d+$/g, '')
-  const flag = address === '::1' ? ' With "sidecar --as" or "run --as", add --source-address ::1; partners then look like local clients.' : ''
+  const flag =
+    address === '::1' ? ' With "sidecar --as" or "run --as", add --source-address ::1; partners then look like local clients.' : ''
   return `If that is the app, let it listen on 127.0.0.1, or register ${address} as its LocalServiceAddress and in its checks.${flag}`
 }

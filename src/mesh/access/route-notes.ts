@@ -43,7 +43,9 @@ export function lossText({ name, caller }: NameAccess, target: string, term: Ter
   const proxy = context.incapableProxy?.({ name, target, peer: caller.peer!, term })
   if (proxy === undefined) return undefined
   const [to, what] = [targetText(target, context), `the ${termNames[term]} for ${callerText(caller)} at ${name}`]
-  const effect = proxy.refusesCalls ? `cannot be checked at ${to}, so the calls that go there are refused` : `is not enforced on calls that go to ${to}`
+  const effect = proxy.refusesCalls
+    ? `cannot be checked at ${to}, so the calls that go there are refused`
+    : `is not enforced on calls that go to ${to}`
   return `${what} ${effect}, because ${proxy.text}; use a current proxy of isthmus, or restrict ${to} in the same way`
 }
 

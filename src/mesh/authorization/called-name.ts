@@ -16,7 +16,12 @@ type Source = Intentions['sources'][number]
 export type Term = 'end' | 'paths' | 'jwt' | 'quota'
 
 /** Describes a running proxy that should enforce a term of `name` on the peer's calls to `target`, but cannot. */
-export type IncapableProxy = (route: { name: string; target: string; peer: string; term: Term }) => { text: string; refusesCalls: boolean } | undefined
+export type IncapableProxy = (route: {
+  name: string
+  target: string
+  peer: string
+  term: Term
+}) => { text: string; refusesCalls: boolean } | undefined
 
 export function needsJwt(source: Source | undefined): boolean {
   return source !== undefined && (source.jwt !== undefined || source.permissions?.some(each => each.jwt) === true)

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
-import { hostPort } from '../../lib/net/address.ts'
+import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
 import { isHostHeader } from '../match/host-rewrite.ts'
 import { nameKey } from '../names/service-name.ts'
 import { type AppUrl, parseAppUrl } from './app-url.ts'
@@ -115,7 +115,12 @@ export function twinAddress({ localBindAddress, config }: Pick<Upstream, 'localB
   return [ipv4Loopback, '0.0.0.0'].includes(localBindAddress || ipv4Loopback) ? '::1' : undefined
 }
 
-/** Returns the foreign origins that may use a port; undefined if the port does not check for web pages. */
+/** True for the ports that refuse foreign web pages by default. */
+export function isLoopbackPort({ localBindAddress, localBindSocketPath }: Upstream): boolean {
+  return !localBindSocketPath && isLoopbackHost(localBindAddress || ipv4Loopback)
+}
+
+/** Returns the foreign origins that may use a port; undefined if its registration has no such list. */
 export function allowedOrigins({ config }: Upstream): string[] | undefined {
   const origins = config?.[allowedOriginsKey]
   return origins === undefined ? undefined : [origins].flat().filter(each => typeof each === 'string')

@@ -172,7 +172,10 @@ export class Callers {
       [rbacFilter]: typed('filters.http.rbac.v3.RBACPerRoute', { rbac: { rules: this.#rules(judged) } }),
       ...limits.ofRoute(judged),
     })
-    const common = { route, request_headers_to_remove: [...(self.hidesClientCert ? [callerHeader] : []), ...(self.isOnlyHost ? forwardedHostHeaders : [])] }
+    const common = {
+      route,
+      request_headers_to_remove: [...(self.hidesClientCert ? [callerHeader] : []), ...(self.isOnlyHost ? forwardedHostHeaders : [])],
+    }
     const plain = { ...common, typed_per_filter_config: rules('plain') }
     const unusual = { ...common, match: anyPath, typed_per_filter_config: { ...scriptOfRoute(this.#script()), ...rules('unusual') } }
     const logins = closingLogins(self.protocol, unusual).slice(0, -1)

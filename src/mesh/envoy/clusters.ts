@@ -83,7 +83,12 @@ export class Clusters {
     const name = transport_socket ? `tls~${resource.sni}` : resource.sni
     const source = partnerSource(this.#into, linked.self, endpoints)
     const from = [resource, source, JSON.stringify(transport_socket)]
-    const usual = () => ({ ...meshCluster(resource, ''), alt_stat_name: resource.sni, transport_socket, upstream_bind_config: boundTo(source) })
+    const usual = () => ({
+      ...meshCluster(resource, ''),
+      alt_stat_name: resource.sni,
+      transport_socket,
+      upstream_bind_config: boundTo(source),
+    })
     if (isHttpLike(resource.protocol)) return this.#withEndpoints(name, endpoints, usual, from)
     // The health check that closes connections on a revocation (revocations.ts) must not block new connections. So panic mode is enabled,
     // in which Envoy ignores health while all endpoints fail. Envoy would then use unhealthy endpoints too, so the cluster gets only the

@@ -25,7 +25,13 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
   const app = self.app!
   const sourceAddress = app.sourceAddress ?? partnerSource(into, self, app.socketPath ? [] : [app])
   const usualApp = () => ({
-    ...appCluster(cluster, { ...app, sourceAddress }, self.protocol, self.localConnectTimeoutMs, plan.l7 ? undefined : checkedAt(into, self)),
+    ...appCluster(
+      cluster,
+      { ...app, sourceAddress },
+      self.protocol,
+      self.localConnectTimeoutMs,
+      plan.l7 ? undefined : checkedAt(into, self),
+    ),
     ...(!plan.l7 && closingOnRevocation(self.service)),
     circuit_breakers,
   })

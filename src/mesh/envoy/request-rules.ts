@@ -28,7 +28,7 @@ function joined(conditions: readonly Condition[], neutral: boolean): Condition {
 }
 const all = (...conditions: Condition[]) => joined(conditions, true)
 const any = (...conditions: Condition[]) => joined(conditions, false)
-const not = (condition: Condition): Condition => (typeof condition === 'boolean' ? !condition : { not_rule: condition })
+export const not = (condition: Condition): Condition => (typeof condition === 'boolean' ? !condition : { not_rule: condition })
 
 const metadata = (filter: string, keys: readonly string[], value: Json): Json => ({
   metadata: { filter, path: keys.map(key => ({ key })), value },

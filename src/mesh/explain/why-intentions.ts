@@ -121,7 +121,13 @@ export function explainCalledName(
   const text = `${ruleOf(rule.source!)} ${decision.unproven ? 'requires a valid token' : 'does not allow it'}`
   const proxy = incapable(decision.unproven ? 'jwt' : rule.requests === 'some' ? 'paths' : 'end')
   if (proxy && !proxy.refusesCalls)
-    return { step: 'intentions', state: 'warning', from, next, text: `${text}, but is not enforced at ${self.service}, because ${proxy.text}` }
+    return {
+      step: 'intentions',
+      state: 'warning',
+      from,
+      next,
+      text: `${text}, but is not enforced at ${self.service}, because ${proxy.text}`,
+    }
   return {
     step: 'intentions',
     state: 'failed',

@@ -15,7 +15,7 @@ import type { LinkFacts } from './why-linked.ts'
 import type { Provenance, ServiceName, WhyCertificate } from './why-report.ts'
 import type { ImportedFacts, ServingInstances } from './why-target.ts'
 import type { Guest } from '../peering/guest.ts'
-import { CalledName } from '../authorization/called-name.ts'
+import type { CalledName, IncapableProxy } from '../authorization/called-name.ts'
 
 /** The sidecar of a local caller. */
 export interface CallerFacts {
@@ -85,7 +85,7 @@ export interface WhyScene {
   /** Returns the intentions of a name that also apply where a partner's call is routed to another service. */
   calledName(name: string): CalledName
   /** Describes a running proxy that cannot apply these intentions to the peer's calls to `target`. */
-  incapableProxy?: ((name: string, target: string, peer: string) => string | undefined) | undefined
+  incapableProxy?: IncapableProxy | undefined
   /** Returns the sameness group that a source is derived from, and the intentions whose revocation overrides that source, if any. */
   groupOf?(source: Intentions['sources'][number]): { group: string; revokedIn?: string | undefined } | undefined
   chain(service: string, localCaller?: ChainRequest['localCaller']): CompiledChain

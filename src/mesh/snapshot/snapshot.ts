@@ -284,6 +284,8 @@ export const UpstreamResource = z.object({
   waitsLong: z.boolean().optional(),
   /** Set if the listener refuses foreign web pages (mesh/match/web-access.ts). */
   webAccess: webAccess.optional(),
+  /** The same only for calls to a port, if the registration has no list of origins. */
+  portAccess: webAccess.optional(),
   /** The same for calls by name, on a host with `up --dns`. */
   nameAccess: webAccess.optional(),
   connectTimeoutMs: z.number().default(5000),

@@ -65,7 +65,7 @@ export class NameListeners {
     const { httpProxy, localPorts = [] } = this.#options
     if (httpProxy) this.#listenAsProxy(httpProxy)
     for (const [key, port] of localPorts)
-      this.#listen(key, { host: '127.0.0.1', port }, socket => void serveName(socket, key, this.#parts.resolver))
+      this.#listen(key, { host: '127.0.0.1', port }, socket => void serveName(socket, key, this.#parts.resolver, { isAtPort: true }))
     await Promise.all([...this.#listeners.values()].map(each => each.firstAttempt()))
   }
 
@@ -108,9 +108,9 @@ export class NameListeners {
 }
 
 /** Passes a connection to the upstream that `key` names. If the name cannot be resolved, the connection is reset. */
-export async function serveName(socket: ClientSocket, key: string, resolver: NameResolver): Promise<void> {
+export async function serveName(socket: ClientSocket, key: string, resolver: NameResolver, { isAtPort = false } = {}): Promise<void> {
   const found = resolver.find(key) ?? (await resolver.resolve(key))
-  if (!('reason' in found)) return found.adopt(socket, key)
+  if (!('reason' in found)) return found.adopt(socket, isAtPort ? undefined : key)
   resolver.logRefusal(key, found, socket)
   resetWhenHeard(toNodeSocket(socket))
 }

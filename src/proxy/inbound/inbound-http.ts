@@ -17,7 +17,8 @@ export class InboundHttp1 extends InboundRequest<AppPool> implements RequestHand
     const { attempts } = this
     this.#opened = {
       ok: true,
-      connect: fresh => (this.outside ? this.outside.upstream.connect(fresh, attempts) : (this.staleHost() ?? this.pool.acquire(attempts, fresh))),
+      connect: fresh =>
+        this.outside ? this.outside.upstream.connect(fresh, attempts) : (this.staleHost() ?? this.pool.acquire(attempts, fresh)),
       resume: stream => (this.outside ? this.outside.upstream.resume(stream, attempts) : this.pool.resume(stream.connection, attempts)),
       attempts,
       reportUnreached: false,

@@ -28,7 +28,8 @@ import {
   rewriteHost,
   restoreScheme,
   upgradeScheme,
-  forwardedHostHeaders, hostForApp,
+  forwardedHostHeaders,
+  hostForApp,
 } from '../../mesh/match/host-rewrite.ts'
 
 export interface InboundRequestOptions<Pool> {

@@ -383,7 +383,13 @@ export class Inbound {
     link.meter.countBytes(stream)
     return serveHttp1(
       stream,
-      new InboundHttp1({ pools: this.#appPools, dialer: this.#appDialer, isIsthmusClient, ...this.#handlerOptions(tlsPeer, link), ...link }),
+      new InboundHttp1({
+        pools: this.#appPools,
+        dialer: this.#appDialer,
+        isIsthmusClient,
+        ...this.#handlerOptions(tlsPeer, link),
+        ...link,
+      }),
       this.#limits,
     )
   }

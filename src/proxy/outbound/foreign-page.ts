@@ -14,8 +14,6 @@ import type { RequestRecord } from '../telemetry/request-record.ts'
 
 /** A page that has rebound its host name can read a response, so these texts name neither the service nor the partner. */
 const refused = (text: string): Refused => ({ ok: false, status: 403, body: `isthmus: ${text}\n`, reason: 'foreign-page' })
-const refusedUnless = (condition: string, flag: string) =>
-  refused(`this address refuses web pages of other sites. ${condition}, run "isthmus import SERVICE@PEER" with: ${flag}`)
 const othersSite = refused('this host name belongs to another partner than this port. For the right address, run: isthmus status')
 const bareAddress = refused('a browser must use the name of this address. To find it, run: isthmus status')
 
@@ -35,13 +33,16 @@ export class PageGuard {
 
   /** `isByName` is true if the client has dialled a virtual address instead of the upstream's port. */
   refusal(head: Parameters<typeof foreignOrigin>[0], upstream: UpstreamResource | undefined, isByName: boolean): Refused | undefined {
-    const access = (isByName ? upstream?.nameAccess : undefined) ?? upstream?.webAccess
+    const access = (isByName ? upstream?.nameAccess : upstream?.portAccess) ?? upstream?.webAccess
     if (upstream === undefined || (access === undefined && !this.#plan?.self.isManaged)) return undefined
     const called = { peer: upstream.peer, sites: this.#currentSites }
     if (isOthersSite(hostOfRequest(head), called)) return othersSite
     const origin = access && foreignOrigin(head, access, called)
     if (origin === undefined) return undefined
     if (isVirtualAddress(hostOfRequest(head).split(':')[0]!)) return bareAddress
+    const command = `isthmus import SERVICE@PEER${this.#plan?.self.isManaged ? '' : ' --for CALLER'}`
+    const refusedUnless = (condition: string, flag: string) =>
+      refused(`this address refuses web pages of other sites. ${condition}, run "${command}" with: ${flag}`)
     if (isFormPost(head) && isFormPostPath(head.path) && hasAllowedHost(head, access!, called))
       return refusedUnless("If this is where the app's single sign-on returns", `--allow-form-post ${shellWord(head.path)}`)
     if (origin === '') return refusedUnless('This one hides its origin. If every web page may use the service', "--allow-origin '*'")

@@ -77,8 +77,8 @@ export interface UpstreamPort {
   spare(): ListenAddress | undefined
   /** Serves a connection that was made in memory, like one from the listener. */
   serve(socket: ClientSocket): void
-  /** Serves a connection that another listener has accepted, and may have paused. `key` is the name or the address that the app has dialled. */
-  adopt(socket: ClientSocket, key?: string): void
+  /** Serves a connection that another listener has accepted, and may have paused. `key` is the name or the address that the app has dialled, unless it has dialled a port. */
+  adopt(socket: ClientSocket, key: string | undefined): void
   /** Handles the requests that a client of the HTTP proxy port sends to this upstream. */
   http1(client: ClientSocket): ClientHandler
   /** Counts one such request against the limits of the upstream's peer. Returns the function to call at its end, or undefined to refuse it. */
@@ -378,7 +378,7 @@ export class Outbound {
       isBound: () => open.listener?.listening === true,
       spare: () => (open.spareListener?.listening ? { ...spareAt, port: open.spareListener.port ?? 0 } : undefined),
       serve: socket => accept(socket, 'memory'),
-      adopt: (client, key = '') => {
+      adopt: (client, key) => {
         if (client.destroyed) return
         // `track` has already counted the connection, and `accept` counts it again.
         if (this.#shared.servedOf(client)) this.#accepted.count -= 1

@@ -213,18 +213,22 @@ export class CallQuotas {
 
   #limitsOf(caller: Principal, ofService: CallLimit | undefined, called: CallerRule | undefined): Counted[] {
     const { service, inboundPeers } = this.#plan.self
-    return [...limitsOfCalled(called), ...limitsOfCaller(this.#plan, caller), ...(ofService ? [ofService] : [])].map(({ scope, name, quota }) => {
-      const quotaKey = (suffix: string, part: number) =>
-        quotaKeyOf(`${service} ${name} ${suffix}`, (quota.requestsPerSecond ?? 0) * part, Math.ceil(burstOf(quota) * part))
-      const reserve = scope === 'service' && inboundPeers.length > 0 ? quotaKey(`@${caller.peer}`, reservedPart(inboundPeers)) : undefined
-      return { scope, quota, rate: quotaKey('', 1), concurrency: quotaKey('', 0), reserve, refusal: undefined }
-    })
+    return [...limitsOfCalled(called), ...limitsOfCaller(this.#plan, caller), ...(ofService ? [ofService] : [])].map(
+      ({ scope, name, quota }) => {
+        const quotaKey = (suffix: string, part: number) =>
+          quotaKeyOf(`${service} ${name} ${suffix}`, (quota.requestsPerSecond ?? 0) * part, Math.ceil(burstOf(quota) * part))
+        const reserve = scope === 'service' && inboundPeers.length > 0 ? quotaKey(`@${caller.peer}`, reservedPart(inboundPeers)) : undefined
+        return { scope, quota, rate: quotaKey('', 1), concurrency: quotaKey('', 0), reserve, refusal: undefined }
+      },
+    )
   }
 }
 
 function limitsOfCalled(called: CallerRule | undefined): CallLimit[] {
   const source = called?.source
-  return source && quotaText(source.limits) ? [{ scope: 'caller', name: `Limits of the intention ${ruleOf(source)}`, quota: source.limits! }] : []
+  return source && quotaText(source.limits)
+    ? [{ scope: 'caller', name: `Limits of the intention ${ruleOf(source)}`, quota: source.limits! }]
+    : []
 }
 
 function overQuota(limit: Counted, waitMs: number): Refused {

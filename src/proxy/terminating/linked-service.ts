@@ -161,7 +161,10 @@ export class LinkedService {
     const partnerDialer = new PartnerDialer(this.#dialer, () => this.#plans!.linked.resource)
     for (const [name, plan] of plans) {
       if (plan === undefined || this.subsets.has(name)) continue
-      this.subsets.set(name, new ServiceSubset(plan, identity, { ...parts, dnsServers, failures: this.#failures, onResolved, partnerDialer }))
+      this.subsets.set(
+        name,
+        new ServiceSubset(plan, identity, { ...parts, dnsServers, failures: this.#failures, onResolved, partnerDialer }),
+      )
     }
   }
 

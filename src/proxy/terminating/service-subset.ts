@@ -170,7 +170,9 @@ export class ServiceSubset implements OutsideService {
       const hostName = nameOf(instance)
       // A name such as localhost must not lead a partner to ::1, where no source address helps.
       const addresses = this.#hosts.get(hostName ?? '')?.addresses?.filter(each => partnerDialer || !isIpv6Loopback(each))
-      return addresses?.map((address): ResolvedEndpoint => ({ ...instance, id: `${instance.id}/${address}`, address, hostName })) ?? [instance]
+      return (
+        addresses?.map((address): ResolvedEndpoint => ({ ...instance, id: `${instance.id}/${address}`, address, hostName })) ?? [instance]
+      )
     })
     const all = [...this.#plan.endpoints.filter(each => !each.healthy), ...healthy]
     const [name = ''] = this.#hosts.keys()

@@ -29,7 +29,11 @@ export const enterPeeringToken = ({ name, meta }: Known) => openDialog(<Establis
 export function confirmPartner(peering: Peering): void {
   const { name, hold } = peering
   const run = async () => {
-    await api('PUT', fillPath('/v1/isthmus/partners/*', name), hold === 'misnamed' ? { CallsItself: statedName(peering) } : { Inherit: true })
+    await api(
+      'PUT',
+      fillPath('/v1/isthmus/partners/*', name),
+      hold === 'misnamed' ? { CallsItself: statedName(peering) } : { Inherit: true },
+    )
     finish(`Confirmed ${name}`)
   }
   openDialog(
@@ -88,7 +92,13 @@ function Secret(props: { label: string; name: string; value: string; isNew: bool
       ))}
       <CopyField label={label} rows={5} value={value} />
       <div role="status">
-        {peer?.hold ? <Notice tone="warn">{name} is held. Its page says why, and lets you confirm it.</Notice> : peer?.state === 'ACTIVE' ? <Notice tone="good">{name} is connected.</Notice> : <Notice tone="info">Waiting for {name} to connect…</Notice>}
+        {peer?.hold ? (
+          <Notice tone="warn">{name} is held. Its page says why, and lets you confirm it.</Notice>
+        ) : peer?.state === 'ACTIVE' ? (
+          <Notice tone="good">{name} is connected.</Notice>
+        ) : (
+          <Notice tone="info">Waiting for {name} to connect…</Notice>
+        )}
       </div>
     </Form>
   )
@@ -146,7 +156,13 @@ function EstablishForm(known: Known) {
         value={token}
         onChange={setToken}
       />
-      <Field label="Invited as" trims hint="Only if the inviter knows this cluster by another name." value={invitedAs} onChange={setInvitedAs} />
+      <Field
+        label="Invited as"
+        trims
+        hint="Only if the inviter knows this cluster by another name."
+        value={invitedAs}
+        onChange={setInvitedAs}
+      />
     </Form>
   )
 }

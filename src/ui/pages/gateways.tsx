@@ -207,7 +207,8 @@ function Links({ links }: { links: LinkRow[] }) {
           { title: 'Service', sort: row => row.service, cell: row => <ServiceLink service={row.service} peer="" /> },
           {
             title: 'TLS',
-            cell: row => (row.hasTls ? <bdi>{row.sni ? `For ${row.sni}` : 'For its registered host'}</bdi> : <span class="muted">None</span>),
+            cell: row =>
+              row.hasTls ? <bdi>{row.sni ? `For ${row.sni}` : 'For its registered host'}</bdi> : <span class="muted">None</span>,
           },
           { title: 'Instances up', class: 'narrow', cell: row => <Status of={row.healthy > 0 ? 'up' : 'down'}>{upText(row)}</Status> },
         ]}

@@ -38,10 +38,18 @@ export function PeerPage({ get }: Route) {
       title={get('name')}
       above={[['Partners', href('peers')]]}
       about={about}
-      actions={peering && (<>
-        {peering.hold && <button type="button" class="primary" onClick={() => confirmPartner(peering)}>Confirm partner</button>}
-        {peering.isGuest ? <GuestActions {...peering} /> : <Actions {...peering} />}
-      </>)}
+      actions={
+        peering && (
+          <>
+            {peering.hold && (
+              <button type="button" class="primary" onClick={() => confirmPartner(peering)}>
+                Confirm partner
+              </button>
+            )}
+            {peering.isGuest ? <GuestActions {...peering} /> : <Actions {...peering} />}
+          </>
+        )
+      }
     >
       <Show view={view}>
         {found => (found?.isGuest ? <Guest {...found} /> : found ? <Peer {...found} /> : <Empty title="No such peer" />)}

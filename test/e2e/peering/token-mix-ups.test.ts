@@ -79,7 +79,9 @@ await t.test('mixed-up renewals are repaired without a loss', async t => {
   for (const words of (await held()).map(each => each.Commands!.find(command => command.includes('--renew'))!))
     await partners[words[2] as keyof typeof partners].must(accept, await vendor.must(words.slice(1).join(' ')))
   await until('no partner has a problem of trust or name', async () =>
-    (await vendor.partners()).every(each => each.Problems.every(({ Kind }) => !['peer-held', 'peer-misnamed', 'trust-refused'].includes(Kind))),
+    (await vendor.partners()).every(each =>
+      each.Problems.every(({ Kind }) => !['peer-held', 'peer-misnamed', 'trust-refused'].includes(Kind)),
+    ),
   )
   await t.resolves(areTrusted(), 'the advised invitations reconnect both')
   t.match(await vendor.must('share'), /api +web@acme +all/, 'the share stays')

@@ -160,15 +160,16 @@ await t.test('a port refuses foreign web pages', async t => {
 await t.test('a caller chooses the site of an app only if the operator allows that', async t => {
   const headers = { host: 'hr.example', 'x-forwarded-host': 'hr.example', 'x.forwarded_host': 'hr.example' }
   const other = await call(apiPort, '/', { headers })
-  t.equal(other.json.host, `localhost:${oldApp}`, 'the app gets the host of its address')
+  t.has(other.json, { host: `localhost:${oldApp}` }, 'the app gets the host of its address')
   t.notMatch(other.text, 'hr.example', 'no forwarding header names the other site')
   t.equal(other.headers.location, 'https://hr.example/next', "a redirect leads back to the caller's host")
   const own = { host: `localhost:${apiPort}` }
-  t.equal((await call(apiPort, '/', { headers: own })).json.host, own.host, 'the same name keeps its port')
+  t.has((await call(apiPort, '/', { headers: own })).json, own, 'the same name keeps its port')
   t.notMatch((await call(apiPort, 'http://hr.example/', { headers: own })).text, 'hr.example', 'an absolute target chooses no site')
   const choose = (value: string) =>
     vendor.client.api('PUT', '/v1/isthmus/shares', { Services: ['api'], Callers: ['host@globex'], HostHeader: value })
-  const gets = (host: string) => until(`the app gets ${host}`, async () => (await call(apiPort, '/', { headers })).json?.host === host)
+  const gets = (host: string) =>
+    until(`the app gets ${host}`, async () => (await call(apiPort, '/', { headers })).text.includes(`"host":"${host}"`))
   t.match((await choose('')).text, 'Host header as the caller sends it', 'the diff shows the choice')
   await gets('hr.example')
   await choose('@default')

@@ -83,7 +83,9 @@ for (const [kind, fields] of Object.entries(routings))
 
 await west.api('PUT', '/v1/config', loginProvider)
 const intend = (terms: object, JWT?: object) => {
-  const Sources = [...partners, other, 'other@acme'].map(each => each.split('@')).map(([Name, Peer]) => ({ Name, Peer, Limits: {}, ...terms }))
+  const Sources = [...partners, other, 'other@acme']
+    .map(each => each.split('@'))
+    .map(([Name, Peer]) => ({ Name, Peer, Limits: {}, ...terms }))
   return write('service-intentions', 'api', { JWT, Sources })
 }
 /** Returns the statuses that the peer and the guest get. */
@@ -109,7 +111,12 @@ for (const [at, [kind, fields]] of Object.entries(routingsWithTerms).entries())
     t.equal(await statuses('/v1', loggedIn), '200,200', 'the target verifies the token')
     t.equal(await verdict('/v1'), 'deny', 'why agrees')
 
-    await intend({ Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/v1/admin' }, JWT: requiresLogin }, { Action: 'allow', HTTP: { PathPrefix: '/v1' } }] })
+    await intend({
+      Permissions: [
+        { Action: 'allow', HTTP: { PathPrefix: '/v1/admin' }, JWT: requiresLogin },
+        { Action: 'allow', HTTP: { PathPrefix: '/v1' } },
+      ],
+    })
     t.equal(await statuses('/v1/admin'), '403,403', 'a permission requires a token for the path as it was sent')
     t.equal(await statuses('/v1/admin', loggedIn), '200,200', 'that path passes with the token')
     t.equal(await statuses('/v1/open'), '200,200', 'other paths need none')

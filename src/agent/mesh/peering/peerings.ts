@@ -470,7 +470,14 @@ export class Peerings {
       offer,
       ...kept
     }: StoredPeering = current ?? newPeering(name, fields.meta)
-    const established: StoredPeering = { ...kept, ...(isSameCluster && offer && { offer }), ...fields, ...(isHeld && { hold: 'other-cluster' }), id, state: 'ESTABLISHING' }
+    const established: StoredPeering = {
+      ...kept,
+      ...(isSameCluster && offer && { offer }),
+      ...fields,
+      ...(isHeld && { hold: 'other-cluster' }),
+      id,
+      state: 'ESTABLISHING',
+    }
     await this.#write(name, established, { ...secrets, stream: streamSecret })
     this.#needToken.delete(id)
     await this.#streams.dial(established, true)

@@ -43,9 +43,20 @@ export function newSecret(): string {
 }
 
 /** Stores the secret of a new token. An unused older token becomes invalid; streams are not disturbed. */
-export function withToken(secrets: AcceptorSecrets | undefined, establishment: string, expiresAtMs?: number, inherits = false): AcceptorSecrets {
+export function withToken(
+  secrets: AcceptorSecrets | undefined,
+  establishment: string,
+  expiresAtMs?: number,
+  inherits = false,
+): AcceptorSecrets {
   const { expiresAtMs: _former, tokenInherits: _confirmed, ...kept } = secrets ?? {}
-  return { ...kept, role: 'acceptor', establishment: digest(establishment), ...(expiresAtMs !== undefined && { expiresAtMs }), ...(inherits && { tokenInherits: true }) }
+  return {
+    ...kept,
+    role: 'acceptor',
+    establishment: digest(establishment),
+    ...(expiresAtMs !== undefined && { expiresAtMs }),
+    ...(inherits && { tokenInherits: true }),
+  }
 }
 
 /** Replaces the establishment secret by a new pending one. Returns undefined when `offered` is wrong. */

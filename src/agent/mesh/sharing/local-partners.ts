@@ -7,7 +7,7 @@ import { ipv4Loopback, ipv4LoopbackOf, isIpv6Loopback } from '../../../lib/dial/
 import { MeshError } from '../../../lib/errors.ts'
 import { hostSource, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { type NodeService, lanAddress } from '../../../mesh/catalog/service.ts'
-import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
+import { type ConfigEntry, configEntryName } from '../../../mesh/config/config-entry.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { consumersIn } from '../../../mesh/routing/exported.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
@@ -51,7 +51,12 @@ export function localPartnerProblem(
 }
 
 /** True if a partner can call the service, under its own name or after a route. */
-export function isOpenToPartners(service: string, source: SharingSource, get = storedEntries(source.tables), names: string[] = []): boolean {
+export function isOpenToPartners(
+  service: string,
+  source: SharingSource,
+  get = storedEntries(source.tables),
+  names: string[] = [],
+): boolean {
   const { tables, access } = sharingView(source, get)
   const exports = get('exported-services', tables.partitionName)
   const callers = (name: string) => consumersIn(exports, name).flatMap(peer => access.ofOrigin({ peer }, name))
@@ -65,7 +70,9 @@ export function refuseLocalPartners(written: readonly ConfigEntry[], source: Sha
   const { tables, access } = sharingView(source, get)
   const exported = new Map(tables.configEntry('exported-services', tables.partitionName).value?.services.map(each => [each.name, each]))
   const named = written.flatMap(entry =>
-    entry.kind === 'exported-services' ? entry.services.flatMap(each => (isSameJson(each, exported.get(each.name)) ? [] : each.name)) : entry.name,
+    entry.kind === 'exported-services'
+      ? entry.services.flatMap(each => (isSameJson(each, exported.get(each.name)) ? [] : each.name))
+      : configEntryName(entry),
   )
   const names = named.includes('*') ? [...tables.services().value.keys()] : named
   for (const service of new Set(names.flatMap(name => [name, ...access.otherTargets(name)]))) {

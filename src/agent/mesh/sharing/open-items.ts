@@ -66,7 +66,7 @@ function openPorts(tables: Tables): OpenItems['ports'] {
       const { destinationName, destinationPeer: peer = '' } = port
       if (!mayImport(storedImportsOf(peer, tables), hostService, destinationName, peer)) return []
       const address = port.localBindAddress || ipv4Loopback
-      const origins = isLoopbackHost(address) ? (allowedOrigins(port) ?? ['*']) : []
+      const origins = isLoopbackHost(address) ? (allowedOrigins(port) ?? []) : []
       return { target: portTarget(port), node, listen: hostPort(address, port.localBindPort ?? 0), origins }
     }),
   )

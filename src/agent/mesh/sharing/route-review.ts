@@ -9,7 +9,7 @@ import type { NameAccess, RouteAccess } from '../../../mesh/access/partner-acces
 import { indirectRoutes, isReachable, lossText } from '../../../mesh/access/route-notes.ts'
 import { leakedSample } from '../../../mesh/access/route-samples.ts'
 import type { Term } from '../../../mesh/authorization/called-name.ts'
-import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
+import { type ConfigEntry, configEntryName } from '../../../mesh/config/config-entry.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { expanded } from '../../../mesh/sharing/group-expansion.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
@@ -38,7 +38,7 @@ export async function reviewOpenedAccess(
     .filter(each => reviewedKinds.has(each.kind))
     .map(each => expanded(each, { partition: source.tables.partitionName, get: stored }))
   const get: EntrySet['get'] = (kind, name) =>
-    (entries.find(each => each.kind === kind && isSameName(each.name, name)) as never) ?? stored(kind, name)
+    (entries.find(each => each.kind === kind && isSameName(configEntryName(each), name)) as never) ?? stored(kind, name)
   if (entries.length === 0) return
   if (!source.isTemporary) refuseLocalPartners(entries, source, get)
   const risks = [...newRisks(entries, sharingView(source), sharingView(source, get))]
@@ -53,8 +53,8 @@ export async function reviewOpenedAccess(
 
 function* newRisks(entries: readonly ConfigEntry[], before: SharingView, after: SharingView): Generator<Risk> {
   const { tables } = before
-  const isForAll = entries.some(each => each.kind === 'exported-services' || each.name === '*')
-  const concerned = isForAll ? chainNames(tables).value : entries.flatMap(each => namesLeadingTo(tables, each.name).value)
+  const isForAll = entries.some(each => each.kind === 'exported-services' || configEntryName(each) === '*')
+  const concerned = isForAll ? chainNames(tables).value : entries.flatMap(each => namesLeadingTo(tables, configEntryName(each)).value)
   for (const name of new Set(concerned)) {
     if (after.access.otherTargets(name).length === 0) continue
     for (const peer of affectedPeers(entries, name, before))

@@ -64,7 +64,8 @@ interface RouteProxies {
 }
 
 function failingProxy(term: Term, { terminating, sidecars, isPassedThrough, editsRequests }: RouteProxies): ReturnType<IncapableProxy> {
-  const lacks = (proxy: ProxyStream) => isEarlier(proxy) && (term === 'jwt' || term === 'quota' || !proxy.capabilities?.includes('called-names'))
+  const lacks = (proxy: ProxyStream) =>
+    isEarlier(proxy) && (term === 'jwt' || term === 'quota' || !proxy.capabilities?.includes('called-names'))
   const earlier = (proxy: string) => ({ text: `${proxy} or its agent runs an earlier release`, refusesCalls: false })
   const isLeftToTarget = term === 'jwt' || term === 'quota' || isPassedThrough
   const hasEnvoyGateway = terminating.some(each => each.isEnvoy)
@@ -75,7 +76,11 @@ function failingProxy(term: Term, { terminating, sidecars, isPassedThrough, edit
 }
 
 /** Selects the proxies that apply the shares of these names across routes. Undefined if there are no such routes. */
-export function proxiesOfRoutes(source: SharingSource, names: readonly string[], get = storedEntries(source.tables)): ConcernedProxies | undefined {
+export function proxiesOfRoutes(
+  source: SharingSource,
+  names: readonly string[],
+  get = storedEntries(source.tables),
+): ConcernedProxies | undefined {
   const { tables, access } = sharingView(source, get)
   const exports = get('exported-services', tables.partitionName)
   const targets = names.filter(name => hasConsumer(exports, name, () => true)).flatMap(name => access.otherTargets(name))

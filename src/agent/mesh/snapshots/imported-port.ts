@@ -1,7 +1,8 @@
-/** The parts of a snapshot that only the ports of `import --listen` and the names of `up --dns` have. */
+/** The parts of a snapshot for the ports and names at which the programs of a host call a peer. */
 import { shareEndOf } from './consent.ts'
 import { importedHosts, importedOrigins } from '../../../mesh/authorization/imports.ts'
-import { allowedOrigins } from '../../../mesh/catalog/managed-service.ts'
+import { podMeta } from '../../../mesh/catalog/kubernetes.ts'
+import { allowedOrigins, isLoopbackPort } from '../../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../../mesh/catalog/service.ts'
 import { holdPortKey } from '../../../mesh/catalog/single-host.ts'
 import { hostsOfService } from '../../../mesh/names/imported-hosts.ts'
@@ -10,20 +11,24 @@ import { protocolIn } from '../../../mesh/sharing/terms.ts'
 import type { UpstreamResource } from '../../../mesh/snapshot/snapshot.ts'
 import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import type { Dialled } from './upstreams.ts'
 
 export function webAccessOf(
-  { upstream, isHostWide }: { upstream: Upstream; isHostWide?: boolean },
+  { upstream, proxy, isHostWide }: Pick<Dialled, 'upstream' | 'proxy' | 'isHostWide'>,
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
-): Pick<UpstreamResource, 'webAccess' | 'nameAccess'> {
+): Pick<UpstreamResource, 'webAccess' | 'portAccess' | 'nameAccess'> {
   const own = allowedOrigins(upstream)
-  if (own === undefined && !isHostWide) return {}
+  // No browser runs in a pod, and a gateway serves browsers on purpose.
+  const isGuarded = proxy.kind === 'connect-proxy' && !proxy.meta?.[podMeta.uid] && isLoopbackPort(upstream)
+  if (own === undefined && !isHostWide && !isGuarded) return {}
   const { destinationName, destinationPeer: peer = '' } = upstream
   const service = nameKey(destinationName)
   const entries = storedImportsOf(peer, tables, builder)
   const origins = [...new Set([...(own ?? []), ...importedOrigins(entries, service, peer)])]
   const hosts = hostsOfService(importedHosts(entries), { service, peer: nameKey(peer) })
-  return { ...(own && { webAccess: { origins, hosts } }), ...(isHostWide && { nameAccess: { origins, hosts } }) }
+  const access = { origins, hosts }
+  return { ...(own ? { webAccess: access } : isGuarded && { portAccess: access }), ...(isHostWide && { nameAccess: access }) }
 }
 
 /**

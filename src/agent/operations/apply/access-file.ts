@@ -132,7 +132,9 @@ const appItem = parsedBy(
     app: parsedBy(text, url => parseAppUrl(url, { isLenient: true })).optional(),
     'app-ca': parsedBy(text, caFileNamed).optional(),
     'app-server-name': parsedBy(text, parseServerName).optional(),
-    'host-header': textOrEmpty.refine(value => value === '' || isHostHeader(value), `write HOST or HOST:PORT, or "" for the caller's`).optional(),
+    'host-header': textOrEmpty
+      .refine(value => value === '' || isHostHeader(value), `write HOST or HOST:PORT, or "" for the caller's`)
+      .optional(),
     'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
     'forward-certs': yesOrNo.optional(),
     shares: listOf(shareItem),

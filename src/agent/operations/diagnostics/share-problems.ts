@@ -103,7 +103,9 @@ const isOfService = ({ verdict, steps }: WhyReport) => {
 function* ofService(rows: readonly ShareRow[], { scene: { tables }, explain }: Facts, by: Authorizer): Generator<Found> {
   const { Service: service, Caller, Peer } = rows.find(row => !tables.peering(row.Peer).value?.guest) ?? rows[0]!
   const instances = tables.connectInstances(service).value
-  const isRouted = (['service-router', 'service-splitter', 'service-resolver'] as const).some(kind => tables.configEntry(kind, service).value)
+  const isRouted = (['service-router', 'service-splitter', 'service-resolver'] as const).some(
+    kind => tables.configEntry(kind, service).value,
+  )
   const isPlain = !isRouted && !instances.some(isTerminating)
   if (isPlain && servingInstances(instances).healthy > 0) return
   // An export without a caller may be meant only for discovery, and a partner that has not accepted yet cannot call.

@@ -115,7 +115,11 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     const parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
     review.parts = parts
     configEntries.reviewAccess = written =>
-      reviewOpenedAccess(written, { tables, datacenter, isTemporary: dataPlace(config) === undefined }, async concerned => (await proxyStreams(parts, concerned)).streams)
+      reviewOpenedAccess(
+        written,
+        { tables, datacenter, isTemporary: dataPlace(config) === undefined },
+        async concerned => (await proxyStreams(parts, concerned)).streams,
+      )
     return traffic
   }
   return { snapshots, names, catalogDuties, peeringDuties, openTraffic }

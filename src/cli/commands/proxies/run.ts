@@ -67,7 +67,9 @@ export function registerRun(program: Command, context: CliContext): void {
       throw new UserError('--node and --address need --service FILE or --port PORT')
     if (flags.as !== undefined) flags.httpProxy ??= { host: '127.0.0.1', port: 0 }
     const registration =
-      as === undefined ? await chooseRegistration({ file: service!, kind: 'sidecar', runsApp: true }, flags, client, context) : clientOnly(as, client)
+      as === undefined
+        ? await chooseRegistration({ file: service!, kind: 'sidecar', runsApp: true }, flags, client, context)
+        : clientOnly(as, client)
     const { app } = registration
     if (app !== undefined && !(await canListen(app.host, app.port)))
       throw new UserError(

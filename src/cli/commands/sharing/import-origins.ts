@@ -8,7 +8,7 @@ import { decode } from '../../../lib/shape.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { originListsOf } from '../../../mesh/authorization/imports.ts'
-import { allowedOrigins, portTarget } from '../../../mesh/catalog/managed-service.ts'
+import { allowedOrigins, isLoopbackPort, portTarget } from '../../../mesh/catalog/managed-service.ts'
 import { Upstream } from '../../../mesh/catalog/service.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
@@ -45,7 +45,7 @@ function ofImports(entries: readonly ImportedServices[], peer: string, service: 
 
 function ofPort(port: Upstream): string[] {
   const [address, number] = [port.localBindAddress || ipv4Loopback, port.localBindPort ?? 0]
-  const origins = allowedOrigins(port) ?? ['*']
+  const origins = allowedOrigins(port) ?? (isLoopbackPort(port) ? [] : ['*'])
   if (origins.length === 0) return []
   // Only a port on loopback refuses web pages, so the command moves any other port there.
   const listen = shellWord(hostPort(isLoopbackHost(address) ? address : ipv4Loopback, number))

@@ -119,7 +119,10 @@ export function registerShare(program: Command, context: CliContext): void {
       'also export these instances under their own names, such as kafka-0; comma-separated or repeated',
       commaSeparated,
     )
-    .option('--host-header <host>', "send this Host to the app, such as localhost:8000, for all callers of the service; '' sends the caller's, and @default undoes the choice")
+    .option(
+      '--host-header <host>',
+      "send this Host to the app, such as localhost:8000, for all callers of the service; '' sends the caller's, and @default undoes the choice",
+    )
     .option('--forward-certs', "put the caller's certificates into x-forwarded-client-cert, for all callers; about 2 kB a request")
     .option('--no-forward-certs', 'leave them out; the default for a new --app')
   withFormat(withQuotaFlags(share))

@@ -18,7 +18,9 @@ export async function invitationStep({ host, flags, context, fail }: Up<{ accept
   const acceptOnce = async () => {
     const id = digest(invitation.peeringToken)
     if (host.settings.accepted.includes(id)) return {}
-    const [result, ...advice] = (await accept({ client: host.client(), context, sameAgent: '' }, invitation, { invitedAs: flags.invitedAs })).split('\n')
+    const [result, ...advice] = (
+      await accept({ client: host.client(), context, sameAgent: '' }, invitation, { invitedAs: flags.invitedAs })
+    ).split('\n')
     host.settings.accepted.push(id)
     host.save()
     // With a file, the advised `share` and `import` are not needed.

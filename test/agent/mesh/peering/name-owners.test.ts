@@ -18,8 +18,16 @@ async function scene(t: Test, role: Role) {
   }
   const connect = async (other: Cluster, inherit = false) => {
     if (role === 'acceptor')
-      await other.peerings.establish({ peerName: 'vendor', peeringToken: await vendor.peerings.generateToken({ peerName: 'acme', inherit }) })
-    else await vendor.peerings.establish({ peerName: 'acme', peeringToken: await other.peerings.generateToken({ peerName: 'vendor' }), inherit })
+      await other.peerings.establish({
+        peerName: 'vendor',
+        peeringToken: await vendor.peerings.generateToken({ peerName: 'acme', inherit }),
+      })
+    else
+      await vendor.peerings.establish({
+        peerName: 'acme',
+        peeringToken: await other.peerings.generateToken({ peerName: 'vendor' }),
+        inherit,
+      })
   }
   const isServed = (other: Cluster) =>
     until(

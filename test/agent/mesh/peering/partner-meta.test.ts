@@ -12,7 +12,11 @@ await t.test('a mixed-up invitation', async t => {
   await vendor.run('share orders --with acme')
   const imported = async () => Object.keys(await globex.api('GET', 'catalog/services?peer=vendor'))
   t.notMatch(await vendor.run('status'), 'calls itself', 'an open invitation is no mix-up')
-  for (const command of [`accept ${invitation}`, `accept ${invitation} --invited-as other`, `peering establish --name vendor --peering-token @${invitation}`])
+  for (const command of [
+    `accept ${invitation}`,
+    `accept ${invitation} --invited-as other`,
+    `peering establish --name vendor --peering-token @${invitation}`,
+  ])
     t.match(await globex.run(command), /invitation is for acme, but this cluster is globex.*--invited-as acme/, `${command} is refused`)
   t.same(await globex.api('GET', 'peerings'), [], 'no peering is left')
 

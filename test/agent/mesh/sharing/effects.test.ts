@@ -6,7 +6,7 @@ import { changeView } from '../../../../src/agent/state/catalog/entries/change-v
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../../src/agent/mesh/sharing/effects.ts'
 import { stillPassing, unshareServices } from '../../../../src/agent/mesh/sharing/unshare.ts'
 import { inheritanceNotes, shareNotes } from '../../../../src/agent/mesh/sharing/share-notes.ts'
-import { demandKeptTerms } from '../../../../src/agent/mesh/sharing/route-review.ts'
+import { reviewOpenedAccess } from '../../../../src/agent/mesh/sharing/route-review.ts'
 import { callerOf } from '../../../../src/agent/mesh/sharing/share-request.ts'
 import { shareRows } from '../../../../src/agent/mesh/sharing/share-rows.ts'
 import { type SharingSource, sharingView } from '../../../../src/agent/mesh/sharing/sharing-view.ts'
@@ -147,12 +147,13 @@ t.test('a report says when it is incomplete', async t => {
   t.match(await write('service-router', 'api', { routes: [] }), /incomplete: there are too many/, 'the limit')
 })
 
-const streamOf = (proxyId: string, isEnvoy: boolean, capabilities: string[]) => ({ node: 'n1', proxyId, isEnvoy, capabilities }) as ProxyStream
+const streamOf = (proxyId: string, isEnvoy: boolean, capabilities: string[]) =>
+  ({ node: 'n1', proxyId, isEnvoy, capabilities }) as ProxyStream
 
 t.test('a write is refused only if it opens a route on which a proxy loses a term', async t => {
   const { share, unshare, write, source, configEntries } = await open(t)
   let streams = [streamOf('stock-sidecar-proxy', true, ['called-terms'])]
-  configEntries.reviewRoutes = written => demandKeptTerms(written, source, async () => streams)
+  configEntries.reviewAccess = written => reviewOpenedAccess(written, { ...source, isTemporary: true }, async () => streams)
   const [route, lost] = [toStock({ pathPrefix: '/' }), /nothing was changed; otherwise the quota for web@east at api is not enforced/]
   await share('api', 'web@east', quota)
   await share('stock', 'web@east')

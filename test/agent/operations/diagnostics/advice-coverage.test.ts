@@ -118,7 +118,10 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'snapshot restore': 'a restore without the cluster key',
   },
   'share-notes': { gateway: 'a missing mesh gateway', 'guest update': 'an unknown caller of a guest' },
-  'establish-warnings': { 'peering delete': 'the advised command makes the second name work', 'peering update': 'the advised command confirms the takeover' },
+  'establish-warnings': {
+    'peering delete': 'the advised command makes the second name work',
+    'peering update': 'the advised command confirms the takeover',
+  },
   'share-request': { intention: mention },
   share: { share: mention },
   import: { import: inError },

@@ -151,7 +151,11 @@ export class ConfigEntries {
    * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
    * returns the entries that differ.
    */
-  async changeShares(compute: (entries: ShareEntries) => ShareEntry[], isDryRun = false, alongside?: () => Alongside): Promise<ShareChange[]> {
+  async changeShares(
+    compute: (entries: ShareEntries) => ShareEntry[],
+    isDryRun = false,
+    alongside?: () => Alongside,
+  ): Promise<ShareChange[]> {
     await this.reviewAccess?.(compute(withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(asWritten))
     return this.#changeShares(compute, { isDryRun, alongside })
   }

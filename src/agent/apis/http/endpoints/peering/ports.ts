@@ -167,7 +167,7 @@ async function put(call: LocalCall) {
 }
 
 function statementsOf(port: Upstream): Statement[] {
-  const origins = isLoopbackHost(port.localBindAddress ?? '') ? (allowedOrigins(port) ?? ['*']) : []
+  const origins = allowedOrigins(port) ?? []
   const open = portStatement(port)
   return [open, ...origins.map(Origin => ({ ...open, Origin, Text: `${pagesText([Origin])} may call ${portTarget(port)}` }))]
 }

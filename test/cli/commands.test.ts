@@ -192,7 +192,7 @@ void t.test('config: what is no entry is refused with the way out', async t => {
   const { run } = await agent(t)
   t.match((await run(['config', 'write', '-'], 'just text')).stderr, 'must contain a map of keys')
   t.match((await run(['config', 'write', '-'], '{"Kind":')).stderr, 'is neither HCL nor JSON nor YAML')
-  t.match((await run(['config', 'write', '-'], Buffer.from([0xff, 0xfe, 0xfd]))).stderr, 'standard input is not text')
+  t.match((await run(['config', 'write', '-'], Buffer.from([0xff, 0xfe, 0xfd]))).stderr, 'standard input is not UTF-8 text')
   t.match((await run(['config', 'write', '-'], 'name: x')).stderr, 'Payload does not contain a kind/Kind key at the top level')
   t.match((await run(['config', 'write', '/nonexistent.json'])).stderr, 'Failed to read file')
   t.match((await run(['config', 'write'])).stderr, 'Must provide exactly one positional argument')

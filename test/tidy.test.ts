@@ -60,7 +60,7 @@ const table: Row[] = [
   {
     at: 'src/agent/state/backup',
     src: [...everyMesh, 'src/agent/state/store', 'src/agent/state/catalog'],
-    packages: ['node:*', 'zod'],
+    packages: ['node:*', 'zod', 'tar-stream'],
     why: 'archives and restores',
   },
   {

@@ -2,14 +2,22 @@
  * The snapshot archive: a gzip'd tar of meta.json, state.bin and SHA256SUMS, which Consul's CLI verifies after saving one. It is written
  * and read as a stream of any size. Callers must not use its contents before the checksums are verified.
  */
-import { createHash } from 'node:crypto'
-import { Readable } from 'node:stream'
+import { createHash, hash } from 'node:crypto'
+import { Readable, type Writable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
 import { createGunzip, createGzip } from 'node:zlib'
-import { MeshError } from '../../../lib/errors.ts'
-import { padding, refuse, tarEnd, tarHeader, TarReader, type FileSink } from './tar.ts'
+import * as tar from 'tar-stream'
+import { MeshError, messageOf } from '../../../lib/errors.ts'
 
-const limits = { metaBytes: 1024 * 1024, sumsBytes: 64 * 1024 } as const
+const gzipHeaderBytes = 10
 const sums = 'SHA256SUMS'
+/** The size limits of the files that are read into memory. */
+const maxBytes = new Map([
+  ['meta.json', 1024 * 1024],
+  [sums, 64 * 1024],
+])
+
+type Chunks = AsyncIterable<Buffer> | Iterable<Buffer>
 
 export interface ArchiveContents {
   meta: Buffer
@@ -18,106 +26,101 @@ export interface ArchiveContents {
   stateBytes: number
 }
 
-/** Returns the archive as a stream, which is compressed as it is read. */
-export function pack(contents: ArchiveContents, atMs: number): Readable {
-  const tar = Readable.from(pieces(contents, atMs), { objectMode: false, highWaterMark: 256 * 1024 })
-  const packed = createGzip()
-  tar.on('error', error => packed.destroy(error))
-  packed.on('close', () => tar.destroy())
-  return tar.pipe(packed)
+export function refuse(why: string): MeshError {
+  return new MeshError('invalid', `failed to read snapshot file: ${why}`)
 }
 
-function* pieces({ meta, state, stateBytes }: ArchiveContents, atMs: number): Generator<Buffer> {
-  yield Buffer.concat([tarHeader('meta.json', meta.length, atMs), meta, padding(meta.length), tarHeader('state.bin', stateBytes, atMs)])
-  const sum = createHash('sha256')
-  for (const piece of state) {
-    sum.update(piece)
-    yield piece
+/** Returns the archive as a stream, which is compressed as it is read. */
+export function pack({ meta, state, stateBytes }: ArchiveContents, atMs: number): Readable {
+  const [archive, packed] = [tar.pack(), createGzip()]
+  const file = { mode: 0o600, mtime: new Date(atMs) }
+  const write = async () => {
+    const sum = createHash('sha256')
+    const summed = function* () {
+      for (const piece of state) {
+        sum.update(piece)
+        yield piece
+      }
+    }
+    archive.entry({ ...file, name: 'meta.json' }, meta)
+    await pipeline(summed, archive.entry({ ...file, name: 'state.bin', size: stateBytes }))
+    archive.entry({ ...file, name: sums }, `${hash('sha256', meta)}  meta.json\n${sum.digest('hex')}  state.bin\n`)
+    archive.finalize()
   }
-  const lines = Buffer.from(`${createHash('sha256').update(meta).digest('hex')}  meta.json\n${sum.digest('hex')}  state.bin\n`)
-  yield Buffer.concat([padding(stateBytes), tarHeader(sums, lines.length, atMs), lines, padding(lines.length), tarEnd])
+  Promise.all([write(), pipeline(archive, packed)]).catch((error: Error) => packed.destroy(error))
+  return packed
 }
 
 /**
  * Reads an archive, passes its state to `onState` in chunks, and returns its meta.json after verifying all checksums. A few bytes can
  * unpack to any size, so an agent must set `maxUnpackedBytes`.
  */
-export async function unpack(
-  packed: AsyncIterable<Buffer> | Iterable<Buffer>,
-  onState: FileSink,
-  maxUnpackedBytes = Infinity,
-): Promise<Buffer> {
-  const files = new Map<string, { sum: ReturnType<typeof createHash>; kept: Buffer[] }>()
-  const reader = new TarReader((name, size) => {
-    const file = { sum: createHash('sha256'), kept: [] as Buffer[] }
-    files.set(name, file)
-    const limit = name === sums ? limits.sumsBytes : name === 'meta.json' ? limits.metaBytes : undefined
+export async function unpack(packed: Chunks, onState: (chunk: Buffer) => void, maxUnpackedBytes = Infinity): Promise<Buffer> {
+  const files = new Map<string, { sum: string; bytes: Buffer }>()
+  for await (const { name, size, chunks } of filesOf(unzipped(packed, maxUnpackedBytes))) {
+    const limit = maxBytes.get(name)
+    if (files.has(name)) throw refuse(`${JSON.stringify(name)} is duplicated`)
     if (limit !== undefined && size > limit) throw refuse(`${name} is longer than ${limit} bytes`)
-    return chunk => {
-      file.sum.update(chunk)
-      if (limit !== undefined) file.kept.push(Buffer.from(chunk))
+    const [sum, kept] = [createHash('sha256'), [] as Buffer[]]
+    for await (const chunk of chunks) {
+      sum.update(chunk)
+      if (limit !== undefined) kept.push(chunk)
       else if (name === 'state.bin') onState(chunk)
     }
-  })
-  let bytes = 0
-  for await (const chunk of unzipped(packed)) {
-    bytes += chunk.length
-    if (bytes > maxUnpackedBytes) {
-      throw new MeshError(
-        'too-large',
-        `the snapshot unpacks to more than ${maxUnpackedBytes} bytes; if it is yours, raise limits.snapshot_max_unpacked_size of the agent`,
-      )
-    }
-    reader.push(chunk)
+    files.set(name, { sum: sum.digest('hex'), bytes: Buffer.concat(kept) })
   }
-  reader.end()
-  const [meta, state, list] = [files.get('meta.json'), files.get('state.bin'), files.get(sums)]
-  if (!meta || !state || !list) throw refuse('the archive must hold meta.json, state.bin and SHA256SUMS')
-  const lines = Buffer.concat(list.kept).toString('latin1').split('\n')
-  for (const [name, { sum }] of [['meta.json', meta] as const, ['state.bin', state] as const]) {
-    if (!lines.includes(`${sum.digest('hex')}  ${name}`)) {
+  if (!['meta.json', 'state.bin', sums].every(name => files.has(name)))
+    throw refuse('the archive must hold meta.json, state.bin and SHA256SUMS')
+  const lines = files.get(sums)!.bytes.toString('latin1').split('\n')
+  for (const name of ['meta.json', 'state.bin'])
+    if (!lines.includes(`${files.get(name)!.sum}  ${name}`))
       throw refuse(`failed checking integrity of snapshot: hash check failed for "${name}"`)
+  return files.get('meta.json')!.bytes
+}
+
+/** Yields the files of a tar. An error of `source` is thrown as it is, and one of the tar as a refusal. */
+async function* filesOf(source: AsyncIterable<Buffer>) {
+  const [input, archive] = [Readable.from(source), tar.extract()]
+  const checked = async function* <Item>(items: AsyncIterable<Item>) {
+    try {
+      yield* items
+    } catch (error) {
+      throw input.errored ?? refuse(messageOf(error))
     }
   }
-  return Buffer.concat(meta.kept)
+  input.on('error', error => archive.destroy(error)).pipe(archive as unknown as Writable)
+  try {
+    for await (const file of checked(archive)) yield { ...file.header, chunks: checked(file as AsyncIterable<Buffer>) }
+  } finally {
+    input.destroy()
+  }
 }
 
 /** Decompresses an archive. Throws with Consul's error text if the input is not gzip. */
-async function* unzipped(packed: AsyncIterable<Buffer> | Iterable<Buffer>): AsyncGenerator<Buffer> {
-  const failed = (why: string) => new MeshError('invalid', `failed to decompress snapshot: ${why}`)
-  let failure: unknown
+async function* unzipped(packed: Chunks, maxUnpackedBytes: number): AsyncGenerator<Buffer> {
   const unzip = createGunzip()
-  const source = Readable.from(checkedHead(packed, failed), { objectMode: false })
-  source.on('error', error => {
-    failure = error
-    unzip.destroy(error)
-  })
+  let [packedBytes, bytes] = [0, 0]
+  const counted = async function* () {
+    for await (const chunk of packed) {
+      packedBytes += chunk.length
+      yield chunk
+    }
+  }
+  pipeline(counted, unzip).catch(() => {})
   try {
-    for await (const chunk of source.pipe(unzip) as AsyncIterable<Buffer>) yield chunk
+    for await (const chunk of unzip as AsyncIterable<Buffer>) {
+      if ((bytes += chunk.length) > maxUnpackedBytes)
+        throw new MeshError(
+          'too-large',
+          `the snapshot unpacks to more than ${maxUnpackedBytes} bytes; if it is yours, raise limits.snapshot_max_unpacked_size of the agent`,
+        )
+      yield chunk
+    }
   } catch (error) {
-    if (failure !== undefined) throw failure
     const { code = '' } = error as NodeJS.ErrnoException
     if (!code.startsWith('Z_')) throw error
-    throw failed(code === 'Z_BUF_ERROR' ? 'unexpected EOF' : 'gzip: invalid data')
-  } finally {
-    source.destroy()
+    const why =
+      code === 'Z_BUF_ERROR' || packedBytes < gzipHeaderBytes ? 'unexpected EOF' : `gzip: invalid ${bytes === 0 ? 'header' : 'data'}`
+    throw new MeshError('invalid', `failed to decompress snapshot: ${why}`)
   }
-}
-
-/** Checks the gzip header only once ten bytes have arrived, as Go does. */
-async function* checkedHead(packed: AsyncIterable<Buffer> | Iterable<Buffer>, failed: (why: string) => MeshError): AsyncGenerator<Buffer> {
-  const headBytes = 10
-  let head: Buffer | undefined = Buffer.alloc(0)
-  for await (const chunk of packed) {
-    if (head === undefined) {
-      yield chunk
-      continue
-    }
-    head = Buffer.concat([head, chunk])
-    if (head.length < headBytes) continue
-    if (head[0] !== 0x1f || head[1] !== 0x8b) throw failed('gzip: invalid header')
-    yield head
-    head = undefined
-  }
-  if (head !== undefined) throw failed('unexpected EOF')
 }

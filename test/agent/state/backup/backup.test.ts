@@ -266,12 +266,8 @@ t.test('an archive of nothing but line ends costs no more than its bytes', async
   const bytes = process.env['ISTHMUS_DEEP'] === '1' ? 150_000_000 : 5_000_000
   const lineEnds = Buffer.alloc(bytes, '\n')
   await t.rejects(agent.parts.backup.restore([await pack({ meta: lineEnds, state: lineEnds }, 0)]), { code: 'invalid' })
-  const archive = await save(agent.parts.backup)
-  const tar = gunzipSync(archive)
-  const at = tar.indexOf('SHA256SUMS')
-  tar.write(bytes.toString(8).padStart(11, '0'), at + 124, 'latin1')
-  const padding = Buffer.alloc((512 - (bytes % 512)) % 512)
-  const bomb = gzipSync(Buffer.concat([tar.subarray(0, at + 512), lineEnds, padding]))
+  const directory = t.testdir({ SHA256SUMS: lineEnds })
+  const bomb = execFileSync('tar', ['cz', 'SHA256SUMS'], { cwd: directory })
   await t.rejects(unpack(bomb), { code: 'invalid', message: /SHA256SUMS is longer/ })
 })
 

@@ -56,5 +56,5 @@ function connectPlain({ host, port, leavesCluster }: DialTarget, signal: AbortSi
   const direct = (each: AbortSignal) => dialer.connect({ host, port }, each)
   if (!proxy) return direct(signal)
   const proxied = async (each: AbortSignal) => ({ ...(await dialer.connect(proxy, each)), proxy })
-  return race([direct, proxied], dialLimits.routeDelayMs, systemClock, signal)
+  return race<Route>([direct, proxied], dialLimits.routeDelayMs, systemClock, signal)
 }

@@ -16,7 +16,7 @@ import { peekProtocols } from '../identity/sni-peek.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ProxyMetrics, Tally } from '../telemetry/metrics.ts'
 import { EndpointLog } from '../upstream/endpoint-log.ts'
-import { headStartMs, raceDials } from '../upstream/dial-race.ts'
+import { headStartMs, raceDials } from '../../lib/dial/race.ts'
 import { measureGateways } from '../upstream/upstream-gateways.ts'
 
 type Client = EventEmitter & { readonly destroyed: boolean }

@@ -33,7 +33,7 @@ import {
   type ClientContexts,
   type ProxyIdentity,
 } from '../identity/tls.ts'
-import { headStartMs, raceDials } from './dial-race.ts'
+import { headStartMs, raceDials } from '../../lib/dial/race.ts'
 import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../telemetry/request-record.ts'

@@ -19,7 +19,7 @@ import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts
 import type { Avoided, ProxyMetrics, ServedTallies } from '../telemetry/metrics.ts'
 import { linkLimits } from '../link/timing.ts'
 import type { MuxStream } from '../mux/stream.ts'
-import { headStartMs } from './dial-race.ts'
+import { headStartMs } from '../../lib/dial/race.ts'
 import { Probes } from './probes.ts'
 import { ConnectionPool, type Opened, type PoolDialer, type Verdict } from './connection-pool.ts'
 import { Http1Connection } from './http1-connection.ts'

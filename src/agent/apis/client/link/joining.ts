@@ -7,7 +7,8 @@ import { connect, constants, type ClientHttp2Session } from 'node:http2'
 import type { KeyObject } from 'node:crypto'
 import { checkServerIdentity, type TLSSocket } from 'node:tls'
 import { hostPort, splitHostPort } from '../../../../lib/net/address.ts'
-import type { Clock } from '../../../../lib/clock.ts'
+import { systemClock, type Clock } from '../../../../lib/clock.ts'
+import { race } from '../../../../lib/dial/race.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../../../lib/errors.ts'
 import { createCsr } from '../../../../lib/tls/signing-request.ts'
 import { version } from '../../../../lib/version.ts'
@@ -25,8 +26,7 @@ import {
   type JoinRequest,
 } from '../../../../wire/cluster/node-link.ts'
 import { answerOf, greet, settled } from './connection.ts'
-import { dialFirst, type DialledServer } from './dial-first.ts'
-import { serversOf, type ServerAddress, type ServerTrust } from './dial.ts'
+import { dial, firstHeadStartMs, serversOf, type ServerAddress, type ServerTrust } from './dial.ts'
 import { identityOf, partitionOfNode, type Identity } from './identity.ts'
 
 /** The addresses and credentials that the operator has configured for joining. */
@@ -102,8 +102,17 @@ export async function join(
       untried.delete(address)
       problems.push({ what: `${hostPort(address.host, address.port)} by ${way.what}`, error })
     }
+    const attemptAt = (address: ServerAddress) => async (signal: AbortSignal) => {
+      try {
+        return { address, socket: await dial(address, way.trustAt(address), undefined, signal) }
+      } catch (error) {
+        if (!signal.aborted) failed(address, error)
+        throw error
+      }
+    }
     for (;;) {
-      const server = await dialFirst([...untried], address => way.trustAt(address), failed)
+      // A frozen server accepts the connection and stays silent, so the next one is dialled in parallel.
+      const server = await race([...untried].map(attemptAt), firstHeadStartMs, systemClock).catch(() => undefined)
       if (server === undefined) break
       try {
         const datacenter = applicant.datacenter ?? way.datacenter ?? defaultDatacenter
@@ -235,7 +244,7 @@ async function proveEncrypt(key: Uint8Array, channel: Channel): Promise<string> 
 }
 
 async function ask(
-  { address, socket }: DialledServer,
+  { address, socket }: { address: ServerAddress; socket: TLSSocket },
   way: Way,
   { node, nodeId, datacenter, partition }: Required<Pick<JoinRequest, 'node' | 'nodeId' | 'datacenter' | 'partition'>>,
   { key, clock, generation }: { key: KeyObject; clock: Clock; generation: number },

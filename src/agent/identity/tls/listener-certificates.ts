@@ -10,8 +10,9 @@ import { ruleOptions } from '../../state/lib/tls-suites.ts'
 import type { CertificateAuthority } from '../ca/authority.ts'
 import { keepCertificateFresh, type ServerCertificate } from '../ca/fresh-certificate.ts'
 import type { ListenerTls } from '../config/tls-settings.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
-import { loadTlsFiles, signatureOf, type LoadedFiles } from './tls-files.ts'
+import type { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { pollFiles } from '../../state/lib/poll-files.ts'
+import { loadTlsFiles, versionOfTlsFiles, type LoadedFiles } from './tls-files.ts'
 
 export interface ListenerCertificatesOptions {
   settings: ListenerTls
@@ -34,27 +35,27 @@ export class ListenerCertificates {
   #files: LoadedFiles
   #own: ServerCertificate | undefined
   #renewal: { close(): void } | undefined
-  /**
-   * Fingerprints from `signatureOf`. `#handled` is of the files that were last loaded or reported as unusable; `#seen` is from the last
-   * check.
-   */
+  /** The version of the files that were last loaded or reported as unusable. */
   #handled: string
-  #seen: string
   #closed = false
 
-  private constructor(options: ListenerCertificatesOptions, signature: string, files: LoadedFiles) {
+  private constructor(options: ListenerCertificatesOptions, version: string, files: LoadedFiles) {
     this.#options = options
     this.#settings = options.settings
     this.#files = files
-    this.#handled = this.#seen = signature
+    this.#handled = version
     const { everyMs = checkEveryMs, logger } = options
-    this.#polling = new PeriodicTask({ everyMs, clock: systemClock, logger }, () => this.#checkFiles())
+    this.#polling = pollFiles(
+      { everyMs, logger },
+      () => versionOfTlsFiles(this.#settings),
+      version => this.#loadChanged(version),
+    )
   }
 
   /** Loads the listener's certificates. Throws if the files cannot be used. */
   static async open(options: ListenerCertificatesOptions): Promise<ListenerCertificates> {
-    const signature = signatureOf(options.settings)
-    const certificates = new ListenerCertificates(options, signature, loadTlsFiles(options.settings))
+    const version = await versionOfTlsFiles(options.settings)
+    const certificates = new ListenerCertificates(options, version, loadTlsFiles(options.settings))
     try {
       if (!certificates.#files.pair) await certificates.#useClusterCa()
       return certificates
@@ -80,11 +81,11 @@ export class ListenerCertificates {
 
   /** Applies new settings and reads the files again. Throws, and changes nothing, if they cannot be used. */
   async reload(settings: ListenerTls): Promise<void> {
-    const signature = signatureOf(settings)
+    const version = await versionOfTlsFiles(settings)
     const files = loadTlsFiles(settings)
     if (!files.pair) await this.#useClusterCa()
     this.#settings = settings
-    this.#apply(files, signature)
+    this.#apply(files, version)
   }
 
   close(): void {
@@ -94,9 +95,9 @@ export class ListenerCertificates {
     this.#listeners.clear()
   }
 
-  #apply(files: LoadedFiles, signature: string): void {
+  #apply(files: LoadedFiles, version: string): void {
     this.#files = files
-    this.#handled = this.#seen = signature
+    this.#handled = version
     this.#notify()
   }
 
@@ -104,19 +105,14 @@ export class ListenerCertificates {
     for (const listener of this.#listeners) listener()
   }
 
-  /** Certificate and key are often replaced one after the other. An error is only logged if the files were the same at two checks in a row. */
-  #checkFiles(): void {
-    const signature = signatureOf(this.#settings)
-    const isSettled = signature === this.#seen
-    this.#seen = signature
-    if (signature === this.#handled) return
+  #loadChanged(version: string): void {
+    if (version === this.#handled) return
     const { logger } = this.#options
     try {
-      this.#apply(loadTlsFiles(this.#settings), signature)
+      this.#apply(loadTlsFiles(this.#settings), version)
       logger.info({ files: this.#settings.pair }, 'the TLS files have changed; new connections get the new certificate')
     } catch (error) {
-      if (!isSettled) return
-      this.#handled = signature
+      this.#handled = version
       logger.error({ error: messageOf(error) }, 'the TLS files have changed and cannot be used; the listener keeps its certificate')
     }
   }

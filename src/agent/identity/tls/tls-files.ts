@@ -4,6 +4,7 @@ import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { createSecureContext } from 'node:tls'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
+import { versionOfFiles } from '../../state/lib/poll-files.ts'
 import type { ListenerTls } from '../config/tls-settings.ts'
 
 export interface LoadedFiles {
@@ -69,18 +70,12 @@ function filesBelow(directory: string): string[] {
   }
 }
 
-/** Returns a fingerprint of the files' metadata, which changes whenever one of the files does. */
-export function signatureOf({ pair, authorities }: Pick<ListenerTls, 'pair' | 'authorities'>): string {
+export function versionOfTlsFiles({ pair, authorities }: Pick<ListenerTls, 'pair' | 'authorities'>): Promise<string> {
   const paths = [pair?.certFile, pair?.keyFile].filter(path => path !== undefined)
   try {
     if (authorities) paths.push(...('file' in authorities ? [authorities.file] : filesBelow(authorities.directory)))
   } catch {
     paths.push('the directory cannot be read')
   }
-  return paths
-    .map(path => {
-      const stat = statSync(path, { throwIfNoEntry: false })
-      return stat ? `${path} ${stat.ino} ${stat.size} ${stat.mtimeMs} ${stat.ctimeMs}` : `${path} is missing`
-    })
-    .join('\n')
+  return versionOfFiles(paths)
 }

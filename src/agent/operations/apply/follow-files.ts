@@ -3,13 +3,12 @@ import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { type ListedFile, historyPath } from '../../../wire/sharing/apply.ts'
-import { systemClock } from '../../../lib/clock.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import type { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { pollFiles } from '../../state/lib/poll-files.ts'
 import { applyFiles } from './apply-files.ts'
 import type { OwnApi } from './own-api.ts'
 import { readListing, skippedAt, versionOf } from './read-files.ts'
 
-/** The files are polled, because Kubernetes and editors replace them or their directory. */
 const pollMs = 1000
 /** The search for skipped files and the request to the servers cost more than a poll, and no withdrawal depends on them. */
 const pollsPerSearch = 5
@@ -49,16 +48,16 @@ export class FileFollower {
   }
 
   #poll(): PeriodicTask {
-    let seen: string | undefined
+    let path: string | undefined
     let polls = 0
-    const look = async () => {
-      const path = this.#options.path()
-      if (path === undefined) return this.#stopRun()
+    const readVersion = async () => {
+      path = this.#options.path()
+      if (path === undefined) return this.#stopRun().then(() => '')
       if (++polls % pollsPerSearch === 0) this.#search(path)
-      const [before, version] = [seen, await versionOf(path, this.#referenced)]
-      seen = version
-      // A file that is still being written may lack the lines that limit a share.
-      if (version !== before || (version === this.#last.version && performance.now() < this.#last.retryAtMs)) return
+      return versionOf(path, this.#referenced)
+    }
+    const onSettled = async (version: string) => {
+      if (path === undefined || (version === this.#last.version && performance.now() < this.#last.retryAtMs)) return
       // A withdrawal must not wait for the end of a long run.
       await this.#stopRun()
       const waitMs = version === this.#last.version ? Math.min(this.#last.waitMs * 1.5, retryMs.longest) : retryMs.first
@@ -67,7 +66,7 @@ export class FileFollower {
       this.#run = { stop, done: this.#apply(path, version, stop.signal) }
     }
     const failure = { level: 'debug', message: 'cannot read the settings of this host; retrying' } as const
-    return new PeriodicTask({ everyMs: pollMs, failure, clock: systemClock, logger: this.#options.logger }, look)
+    return pollFiles({ everyMs: pollMs, failure, logger: this.#options.logger }, readVersion, onSettled)
   }
 
   /** Makes the next poll apply the files if something besides them has changed. It holds up no poll, and interrupts no run. */

@@ -3,6 +3,7 @@ import { readFile, readdir, realpath, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { messageOf } from '../../../lib/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
+import { versionOfFiles } from '../../state/lib/poll-files.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
 import type { ListedFile, Listing } from '../../../wire/sharing/apply.ts'
 import { parseAccessFile } from './access-file.ts'
@@ -69,13 +70,9 @@ async function readAccessFile(path: string, referenced: Set<string>): Promise<Li
 
 /** Returns a text that changes whenever a file is written, replaced, added or removed, or a link to `path` is switched. */
 export async function versionOf(path: string, referenced: Iterable<string>): Promise<string> {
-  const versionOfFile = async (file: string) => {
-    const { ino, size, mtimeMs, ctimeMs } = await stat(file)
-    return [file, ino, size, mtimeMs, ctimeMs].join(' ')
-  }
   try {
     const files = [...(await filesAt(path)).slice(0, applyLimits.items + 1), ...referenced]
-    return [path, await realpath(path), ...(await Promise.all(files.map(file => versionOfFile(file).catch(messageOf))))].join('\n')
+    return [path, await realpath(path), await versionOfFiles(files)].join('\n')
   } catch (error) {
     return messageOf(error)
   }

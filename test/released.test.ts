@@ -66,8 +66,6 @@ async function forgottenBy(agent: Agent, answers: Record<string, unknown>): Prom
 }
 
 /** Releases often have the same program, which needs to be compiled only once. */
-const testedPrograms = new Set<string>()
-
 for (const { name: release } of releases) {
   const folder = join(golden, release)
 
@@ -156,6 +154,9 @@ for (const { name: release } of releases) {
     })
   }
 
+  // Only the last release has its flags, routes and program recorded.
+  if (!existsSync(join(folder, 'flags.json'))) continue
+
   t.test(`every flag of ${release} still exists`, async t => {
     const now = await flagsOfCommands()
     const before = readJson(folder, 'flags.json') as Record<string, string[]>
@@ -175,12 +176,7 @@ for (const { name: release } of releases) {
     t.end()
   })
 
-  const source = existsSync(join(folder, 'embed.ts')) ? readFileSync(join(folder, 'embed.ts'), 'utf8') : undefined
-  if (source !== undefined) {
-    if (testedPrograms.has(source)) continue
-    testedPrograms.add(source)
-  }
-  t.test(`a program written for ${release} compiles and runs`, { skip: source === undefined }, async t => {
+  t.test(`a program written for ${release} compiles and runs`, async t => {
     const directory = temporaryDirectory('released')
     cpSync(join(folder, 'embed.ts'), join(directory, 'embed.ts'))
     mkdirSync(join(directory, 'node_modules', '@types'), { recursive: true })

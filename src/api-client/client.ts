@@ -54,8 +54,6 @@ export class AgentClient {
   readonly partition: string | undefined
   /** The values of `X-Isthmus-Access` in all responses so far, including those of clients from `inPartition` (wire/sharing/access-report.ts). */
   accessHeaders: string[] = []
-  /** True if the last response came from an earlier release, which does not list the commands of its advice. */
-  omitsCommands = false
   readonly #flags: HttpFlags
   readonly #context: Environment
   #target!: Target
@@ -74,7 +72,7 @@ export class AgentClient {
   readonly #query: Record<string, string | undefined>
   readonly #timeoutMs: number
   #wasFiltered = false
-  /** True once the agent has refused `?partition=default`: it is an earlier release, or Consul's community edition. */
+  /** True once the agent has refused `?partition=default`, as Consul's community edition does. */
   #lacksPartitions = false
 
   /** `timeoutMs`: the longest time without data in a request or response. */
@@ -167,7 +165,6 @@ export class AgentClient {
     const answer = await this.#exchange(method, path, call)
     if (isForHttps(answer.status, answer.body)) throw needsHttps(this.#target)
     if (answer.headers['x-consul-results-filtered-by-acls'] === 'true') this.#wasFiltered = true
-    this.omitsCommands = readCommandsHeader(answer.headers) === undefined
     this.accessHeaders.push(...[answer.headers['x-isthmus-access'] ?? []].flat())
     if (answer.status >= 300 && (!also.includes(answer.status) || isUnknownPath(answer))) throw this.#unexpected(answer, path)
     return answer

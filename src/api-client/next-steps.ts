@@ -5,15 +5,13 @@ import type { ErrorReason } from '../lib/errors.ts'
 /** The validators of config entries return only Consul's text, so their errors have no reason on the wire. */
 export type FailureCode = ErrorReason | 'duplicate-source' | 'kind-missing'
 
-/** Consul's fixed texts, for a response without a reason, as Consul and earlier releases send it. */
+/** Consul's fixed texts, for a response without a reason, as Consul sends it. */
 const consulTexts: readonly [FailureCode, RegExp][] = [
   ['no-leader', /^No cluster leader/],
   ['no-server', /No known Consul servers/],
   ['no-gateway', /no mesh gateway instances are registered/],
   ['token-required', /anonymous token lacks permission/],
   ['already-bootstrapped', /no longer allowed \(reset index/],
-  // 0.4.0 sends this error of its own without a reason.
-  ['app-needs-http', /Keep the app's scheme/],
   ['needs-http', /incompatible with L7 intentions permissions|does not permit advanced routing/],
   ['malformed-token', /failed to decode token|peering token server name value is empty/],
   ['peering-token-refused', /a new peering token must be generated/],

@@ -20,8 +20,8 @@ const kinds = [
   'jwt-provider',
   'mesh',
 ] as const
-/** The kinds that an agent of an earlier release, or Consul, may not know. */
-const newerKinds = ['imported-services', 'sameness-group'] as const
+/** The kinds that Consul may not know. */
+const optionalKinds = ['imported-services', 'sameness-group'] as const
 
 export interface AgentEntries {
   entries: EntrySet
@@ -37,7 +37,7 @@ export async function agentEntries(client: AgentClient, more: readonly ConfigEnt
   const chain = self.status === 403 ? await read(client.call('GET', apiPath('/v1/discovery-chain/*', 'consul'))) : undefined
   const lists = await Promise.all([
     ...kinds.map(kind => read(client.json('GET', apiPath('/v1/config/:kind', kind)))),
-    ...newerKinds.map(kind => listIfKnown(client, kind)),
+    ...optionalKinds.map(kind => listIfKnown(client, kind)),
   ])
   const entries = lists.flat().map((each, i) => entryOf(each, `entry ${i} of the agent`))
   const datacenter = (chain ? client.parse(chain.body).Chain : client.parse(self.body).Config).Datacenter

@@ -11,7 +11,7 @@ const maxNames = 50
 
 /**
  * Returns true if it printed a warning. `*` in `services` means all services. Prints nothing if the agent has no traffic summary, as with
- * an earlier release or Consul.
+ * Consul.
  */
 export async function warnOfDetached({ client, context }: AgentCall, services: string[]): Promise<boolean> {
   // The access report in the response to the change already names these sidecars.

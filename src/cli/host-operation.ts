@@ -35,6 +35,6 @@ export async function hostOperation<M extends Method, Path extends RequestPath<M
       throw new UserError(
         `${flag} needs an agent of this release. Restart the agent with it; on a host of "isthmus up", repeat that command.`,
       )
-    throw errorWithFlags(new UserError(withNextStep(error.message, error.reason), 1, { cause: error }), { client, sameAgent })
+    throw errorWithFlags(new UserError(withNextStep(error.message, error.reason), 1, { cause: error }), { sameAgent })
   }
 }

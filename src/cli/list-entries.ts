@@ -5,7 +5,7 @@ import type { EntryJson } from '../wire/api/config.ts'
 import { apiPath } from '../api-client/api-path.ts'
 import type { ConfigEntryKind } from '../mesh/config/config-entry.ts'
 
-/** Returns none if the agent is of an earlier release, which rejects an unknown kind with 400. */
+/** Returns none if the agent is Consul's, which rejects an unknown kind with 400. */
 export async function listIfKnown<Kind extends ConfigEntryKind>(client: AgentClient, kind: Kind): Promise<EntryJson<Kind>[]>
 export async function listIfKnown(client: AgentClient, kind: ConfigEntryKind): Promise<EntryJson[]> {
   const { status, body } = await doing('reading the entries of the agent', client.call('GET', apiPath('/v1/config/:kind', kind), {}, [400]))

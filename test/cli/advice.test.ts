@@ -64,18 +64,7 @@ await t.test('an error has the words of its commands', async t => {
   t.match((await run('guest create acme')).stderr, `--caller NAME=@FILE --http-addr ${agent.url}\n`, 'the flags follow the command')
 })
 
-await t.test('why sends its commands only on request, because the CLI of 0.4.0 refuses an unknown field', async t => {
-  const ask = async (more: string) => (await fetch(`${agent.url}/v1/isthmus/why?source=web&destination=api${more}`)).json()
-  t.equal(((await ask('')) as { Commands?: unknown }).Commands, undefined, 'by default')
-  t.has(await ask('&extended'), { Commands: [['isthmus', 'sidecar', '--for', 'web']] }, 'on request')
-})
-
-await t.test('a step of why has no field that 0.4.0 lacks, except on request', async t => {
-  await agent.parts.configEntries.revokeShares(entries => {
-    const entry = entries.intentions('wiki')!
-    return [{ ...entry, sources: entry.sources.map(each => deniedIfExpired(each, Date.now() + 7_200_000)) }]
-  })
-  const ask = async (more: string) => (await fetch(`${agent.url}/v1/isthmus/why?source=web@east&destination=wiki${more}`)).text()
-  t.match(await ask('&extended'), 'IsNextForShare', 'on request')
-  t.notMatch(await ask(''), 'IsNextForShare', 'by default')
+await t.test('why has the words of its commands', async t => {
+  const report = await (await fetch(`${agent.url}/v1/isthmus/why?source=web&destination=api`)).json()
+  t.has(report, { Commands: [['isthmus', 'sidecar', '--for', 'web']] })
 })

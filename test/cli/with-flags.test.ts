@@ -1,13 +1,13 @@
-// The CLI adds its connection flags to the commands that advice lists, and searches only the text of an earlier release.
+// The CLI adds its connection flags to the commands that advice lists.
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import t from 'tap'
-import { earlierCommand, withFlags } from '../../src/cli/with-flags.ts'
+import { withFlags } from '../../src/cli/with-flags.ts'
 import { advised, commandsIn, isthmus, plainText } from '../../src/lib/text/advice.ts'
 import { shellWord, shellWords } from '../../src/lib/text/shell-word.ts'
 
 const flags = ' --http-addr agent:1'
-const agent = { sameAgent: flags, client: { omitsCommands: false } }
+const agent = { sameAgent: flags }
 
 await t.test('a command has its words, and quotes them in the text', async t => {
   const advice = advised`To end it: ${isthmus`unshare ${'my app'} --with ${'*'}@east ${['--dry-run']} ${[]}`}.`
@@ -35,11 +35,14 @@ await t.test('a command keeps its own partition', async t => {
   )
 })
 
-await t.test('only the text of an earlier release is searched', async t => {
-  const text = 'To end it: isthmus unshare api'
-  t.equal(withFlags(text, { ...agent, client: { omitsCommands: true } }), `To end it: isthmus unshare${flags} api`, 'an earlier release')
-  t.equal(withFlags(text, agent), text, 'this release')
-})
+/** The commands that are advised for the same agent. Others, such as `check`, are advised for other clusters and hosts. */
+const commands = [
+  'sidecar|gateway|share|unshare|remove-app|import|unimport|evict|force-leave|members|audit|invite(?= [a-z\\d])|accept',
+  'peering (?:read|establish|offboard|update|forget-copy|generate-token(?= --name))',
+  '(?:guest|config|snapshot|join-token|connect ca|acl token|operator autopilot|operator key) [a-z-]+',
+  'intention create|acl (?:mode|report|set-agent-token)|(?<=See why: isthmus )why',
+]
+const sameAgentCommand = new RegExp(String.raw`\bisthmus (?:${commands.join('|')})\b`)
 
 /** The commands in these files are in logs, or in texts that the CLI prints without flags. No code searches for them. */
 const printedAsIs = `
@@ -60,7 +63,7 @@ await t.test('advice writes its commands with the tag isthmus, so that the CLI n
       .split('\n')
       .filter(line => !/^\s*(?:\/[/*]|\*)/.test(line))
       // An interpolation can be any name or subcommand.
-      .filter(line => ['share', 'read'].some(word => line.replaceAll('${', `${word} `).search(earlierCommand) >= 0))
+      .filter(line => ['share', 'read'].some(word => line.replaceAll('${', `${word} `).search(sameAgentCommand) >= 0))
       .map(line => `${file}: ${line.trim()}`),
   )
   t.strictSame(missed, [], 'no command is plain text')

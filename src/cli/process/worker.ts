@@ -68,7 +68,7 @@ export async function runWorker(
       if ('granted' in message) sockets.granted(message, handle)
       else if ('usage' in message && message.usage.handoverOf !== undefined) quotaHandover.receive(message.usage)
       else if ('usage' in message) sockets.siblings.onReport?.(message.usage)
-      else if ('passed' in message) sockets.firstWorker?.onConnection?.(socketOfHandle(handle as Handle, message.client), message.passed)
+      else if ('passed' in message) sockets.firstWorker.onConnection?.(socketOfHandle(handle as Handle, message.client), message.passed)
       else if ('question' in message) void answer(proxy, message)
       else if ('beginDrainMs' in message)
         void Promise.resolve(proxy?.beginDrain?.(message.beginDrainMs)).then(value => send({ answers: message.id, value }))
@@ -104,8 +104,7 @@ class SupervisedSockets implements SocketSource {
   readonly shared = true
   readonly succeeds = false
   readonly siblings: Siblings = { send: usage => send({ usage }) }
-  /** Undefined under a supervisor of an earlier release, which sets no worker number and relays no connections. */
-  readonly firstWorker = process.env[workerVariable] === undefined ? undefined : firstWorkerLink()
+  readonly firstWorker = firstWorkerLink()
   readonly #outlets = new Map<string | undefined, OutletSettings>()
   readonly #waiting = new Map<string, ((granted: Granted) => void)[]>()
 

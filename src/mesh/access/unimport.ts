@@ -1,6 +1,6 @@
 /**
  * Computes the imported-services entries after a withdrawal. It never deletes an entry, because without one, every local service may call
- * the peer. The agent stores the result (agent/mesh/sharing/unimport.ts); so does the command if the agent runs an earlier release.
+ * the peer. The agent stores the result (agent/mesh/sharing/unimport.ts).
  */
 import { advised, isthmus } from '../../lib/text/advice.ts'
 import { MeshError } from '../../lib/errors.ts'

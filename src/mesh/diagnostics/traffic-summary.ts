@@ -197,7 +197,7 @@ export const TrafficSummary = z.object({
    * reporting, and the client should retry until then.
    */
   complete: z.boolean(),
-  /** True in the response to `?causes`. Earlier releases ignore that parameter. */
+  /** True in the response to `?causes`. */
   isCauses: z.boolean().optional(),
   /** The current problems, critical ones first. */
   problems: z.array(Problem),

@@ -161,13 +161,6 @@ export const WhyReport = z.object({
 })
 export type WhyReport = z.infer<typeof WhyReport>
 
-/** The report without the fields that are newer than 0.4.0, whose CLI refuses an unknown field. */
-export const BasicWhyReport = WhyReport.omit({ commands: true }).extend({
-  steps: z.array(
-    WhyStep.omit({ isOfPartition: true, isNextForShare: true }).extend({ endpoints: z.array(WhyEndpoint.omit({ key: true })).optional() }),
-  ),
-})
-
 /** A service; without `peer`, in the local cluster. */
 export interface ServiceName {
   service: string

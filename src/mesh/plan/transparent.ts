@@ -8,7 +8,7 @@ import { lanAddress, type CheckServiceNode, type NodeService } from '../catalog/
 
 /**
  * Default ports for captured traffic. `dnsRelay` gets the app's captured DNS queries, each with the address of its name server. `dns` gets
- * queries whose name server is unknown, as under the redirect rules of earlier releases. `stubZone` gets queries that the host's resolver
+ * queries whose name server is unknown, such as a link-local one. `stubZone` gets queries that the host's resolver
  * forwards.
  */
 export const capturePorts = { outbound: 15_001, dns: 8653, stubZone: 8654, dnsRelay: 8655 } as const

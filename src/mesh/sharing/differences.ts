@@ -52,8 +52,8 @@ export function diffLine(difference: Difference): string {
 export interface Diffed {
   /** Lines that begin with `+` or `-`. Empty if nothing changes. */
   Diff: string[]
-  /** The lines of `Diff` as fields. Absent if an agent or a server of an earlier release has made the change. */
-  Changes?: Difference[] | undefined
+  /** The lines of `Diff` as fields. */
+  Changes: Difference[]
 }
 
 export function diffed(Changes: Difference[]): Diffed {

@@ -2,7 +2,7 @@
 import type * as z from 'zod'
 import type { Wire } from '../../lib/wire-form.ts'
 import type { TapReport } from '../../mesh/telemetry/tap.ts'
-import type { WhyReport, BasicWhyReport } from '../../mesh/explain/why-report.ts'
+import type { WhyReport } from '../../mesh/explain/why-report.ts'
 import type { TrafficSummary } from '../../mesh/diagnostics/traffic-summary.ts'
 import type { NameChange } from '../snapshots/name-subscriptions.ts'
 import type { SignRequest, SignResponse, DefaultCall, FoundWay } from '../proxies/internal-api.ts'
@@ -31,7 +31,7 @@ export interface ProxyApi {
   'PUT /v1/internal/isthmus/observed/:proxy': { request: z.input<typeof ObservedReport>; response: z.output<typeof ObservedReply> }
   'GET /v1/isthmus/probe': { response: EndpointProbe[] | null }
   'GET /v1/isthmus/recent-logs': { response: ProcessLog[] }
-  'GET /v1/isthmus/why': { response: Wire<typeof WhyReport | typeof BasicWhyReport> }
+  'GET /v1/isthmus/why': { response: Wire<typeof WhyReport> }
   'GET /v1/isthmus/traffic': { response: Wire<typeof TrafficSummary> }
   'GET /v1/isthmus/scrape-targets': { response: { targets: string[]; labels: Record<string, string | undefined> }[] }
   'GET /v1/isthmus/suggestions': { response: Suggestions }

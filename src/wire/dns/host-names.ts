@@ -48,7 +48,7 @@ export function encodeHostNames(table: HostNameTable): string {
 /** The first line of the file has the port at which the sidecar accepts the redirected connections. */
 export const encodeCapturePort = (port: number) => `port ${port}\n`
 
-/** Returns undefined for the file of an earlier release, whose sidecar has the default port. */
+/** Returns undefined if the text names no usable port. */
 export function decodeCapturePort(text: string): number | undefined {
   const port = Number(/^port (\d{4,5})\n/.exec(text)?.[1])
   return port >= 1024 && port <= 65_535 ? port : undefined

@@ -112,7 +112,7 @@ export interface Removal {
   Access?: AccessReport | undefined
 }
 
-/** The response to PUT /v1/snapshot?format=json. Without that parameter, and from earlier releases, the response is the lines as text. */
+/** The response to PUT /v1/snapshot?format=json. Without that parameter, the response is the lines as text. */
 export interface RestoreReport {
   Lines: string[]
   /** The words of the commands in `Lines` (lib/text/advice.ts). */

@@ -12,7 +12,7 @@ import { guestNamePattern } from '../../mesh/names/guest-names.ts'
 import { isSameName } from '../../mesh/names/service-name.ts'
 import { termsLine } from '../../mesh/sharing/terms-line.ts'
 import type { GuestInstructions, GuestList, GuestView } from './guests.ts'
-import { shareStateOf, type ShareRow } from './shares.ts'
+import { type ShareRow } from './shares.ts'
 
 /** `roots` has the cluster's CA certificates in PEM. */
 export function guestInstructions(name: string, settings: GuestList, rows: readonly ShareRow[], roots: string): GuestInstructions {
@@ -82,7 +82,7 @@ function sharesOf(service: string, { Name, Callers }: GuestView, all: readonly S
   const ruleOf = compileOrigin(sources, Name, { defaultAction: 'deny', httpLike: true })
   return Callers.flatMap(({ Name: Caller }) => {
     const row = rows.find((_, at) => sources[at] === ruleOf(Caller).source)
-    const isInForce = row && shareStateOf(row) === 'active' && !row.IsBlocked
+    const isInForce = row && row.State === 'active' && !row.IsBlocked
     return isInForce ? { ...row, Caller } : []
   })
 }
@@ -93,8 +93,7 @@ function callLines(
   url: string,
   { Caller, Access, PartnerAccess, Limits, ExpiresAt, Paths = [], Methods = [] }: ShareRow,
 ): string[] {
-  // An earlier server sends no `PartnerAccess`, so the names of other services are removed from its text.
-  const access = PartnerAccess ?? Access.replaceAll(/ if routed to [^;]+/g, ' on some routes')
+  const access = PartnerAccess ?? Access
   const terms = termsLine(access === 'all' ? 'all requests' : access, Limits && `${Limits} per instance`, ExpiresAt)
   const isGet = Methods.length === 0 || Methods.includes('GET')
   const call = `${isGet ? curl : `# ${curl} -X ${Methods[0]}`} ${shellWord(`${url}${Paths[0] ?? '/'}`)}`

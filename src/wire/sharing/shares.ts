@@ -66,8 +66,7 @@ export interface ShareRow {
   Peer: string
   /** Empty for an export without an intention. */
   Caller: string
-  /** Earlier servers do not send it: use `shareStateOf`. */
-  State?: ShareState
+  State: ShareState
   /** For display: `all`, `none`, `denied`, `expired at …`, or the requests that pass. */
   Access: string
   /** `Access` without the names of other services, to show to the partner. Set if the access depends on the route. */
@@ -112,12 +111,4 @@ export interface ShareRow {
   Resource?: string | undefined
   /** Set if the row is not a share, but a notice that Kubernetes resources cannot share the service with the peer. */
   Suspension?: { Text: string; Advice: string } | undefined
-}
-
-/** An earlier server sends no `State`, so its `Access` is read instead. */
-export function shareStateOf({ State, Suspension, Caller, Access }: ShareRow): ShareState {
-  if (State) return State
-  if (Suspension) return 'suspended'
-  if (Caller === '') return 'export-only'
-  return hasExpired({ action: 'deny', description: Access }) ? 'expired' : Access === 'denied' ? 'denied' : 'active'
 }

@@ -27,7 +27,7 @@ export type ShareStatus = ShareRow & Called
 export interface ImportStatus extends ImportRow, Called {
   /** The addresses of the callers' upstreams for the service. */
   Listen: string[]
-  /** The same ports for a browser, if the service speaks HTTP. Earlier servers do not send them. */
+  /** The same ports for a browser, if the service speaks HTTP. */
   URLs?: string[] | undefined
   /** The mesh name, if the programs of a host with `up --dns` can call it. */
   Name?: string | undefined
@@ -43,7 +43,7 @@ export interface PartnerStatus extends Called {
   Name: string
   /** A guest has no connection to report. `absent` means that shares or imports name a peer that does not exist. */
   State: 'connected' | 'disconnected' | 'invited' | 'connecting' | 'held' | 'ended' | 'guest' | 'absent'
-  /** The version that the partner last stated. Absent for Consul, earlier releases and guests. */
+  /** The version that the partner last stated. Absent for guests, and for a peer that states none, such as Consul. */
   Version?: string | undefined
   /** The operator's own note, such as a contact. */
   Note?: string | undefined
@@ -61,11 +61,11 @@ export interface PartnerStatus extends Called {
 export interface Status {
   Name: string
   Time: string
-  /** The version of the leading server. Earlier releases send none, and find fewer problems. */
-  Version?: string
+  /** The version of the leading server. */
+  Version: string
   Partners: PartnerStatus[]
-  /** The apps of `share --app`. Earlier servers do not send them. */
-  Apps?: AppRow[]
+  /** The apps of `share --app`. */
+  Apps: AppRow[]
   /** The problems that concern no single partner. */
   Problems: StatusProblem[]
 }

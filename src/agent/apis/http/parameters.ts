@@ -22,7 +22,7 @@ export const parameters = {
   cached: { what: 'allow an answer from the agent cache', schema: flag },
   cas: { what: 'write only if the stored index equals this one; 0: only if nothing is stored', schema: index },
   causes: { what: 'lists the problems as `isthmus status` does: with those of shares, and without consequences', schema: flag },
-  extended: { what: 'add the fields that are newer than 0.4.0', schema: flag },
+  extended: { what: "add isthmus's own fields to Consul's; why always has them", schema: flag },
   'compile-dc': { what: 'compile the chain as seen from this datacenter', schema: text },
   connect: { what: 'return mesh endpoints instead of service instances', schema: bool },
   consistent: { what: 'verify leadership before reading', schema: flag },

@@ -14,7 +14,6 @@ import { parseNetwork } from '../../../lib/net/network.ts'
 import { type Origin, originText } from '../../../lib/net/origin.ts'
 import type { Method } from '../../../wire/api/api.ts'
 import { Dispatcher, type DispatchConfig, type Routed } from './dispatcher.ts'
-import { markEarlierCommand } from './earlier-command.ts'
 import { errorReply, errorHeaders } from './errors.ts'
 import { guard, isLocal } from './guard.ts'
 import { HttpListeners, type HttpAddress, type HttpsListener } from './http-listeners.ts'
@@ -188,7 +187,6 @@ class ApiServer {
     if (target.path === '/') return plain(text(uiDisabled, 200))
     if (!this.#ui && (target.path === '/ui' || target.path === '/ui/'))
       return plain(text(`${uiDisabled}\nThis is isthmus; its flag for that is: isthmus agent --ui\n`, 404))
-    markEarlierCommand(request, origin)
     const routed = this.#router.route(request.method ?? '', target)
     if (routed.kind === 'answer') return plain({ kind: 'bytes', status: routed.status, headers: routed.headers, body: routed.body })
     await this.#serveRoute(request, response, target, { ...routed, origin })
@@ -250,7 +248,7 @@ class ApiServer {
   #commonHeaders(origin: Origin, reply: Reply): Record<string, string> {
     return {
       ...this.#common,
-      // The leader may run an earlier release, which a client recognizes by the absence of this header.
+      // A relayed response has the leader's header.
       ...(reply.kind !== 'passed-on' && noCommandsHeader),
       ...(this.#dispatcher.translatesWan(origin) && { 'X-Consul-Translate-Addresses': 'true' }),
       'X-Consul-Default-Acl-Policy': this.#agent.acl.defaultPolicy,

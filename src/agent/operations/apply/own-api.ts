@@ -43,9 +43,7 @@ export function ownApi(serve: ServeApi, caller: { token: string; origin: Origin;
     const [response] = (await once(request.end(payload), 'response')) as [IncomingMessage]
     const [status, reply] = [response.statusCode!, await text(response)]
     if (status === 200) return JSON.parse(reply)
-    const isUnknown = status === 404 && reply.startsWith('Invalid URL path')
-    const message = isUnknown ? 'The servers run an earlier release. Upgrade them first.' : reply.trim()
     const code = status === 404 ? 'not-found' : (refusalCodes[status] ?? 'unavailable')
-    throw new MeshError(code, message, readErrorHeaders(response.headers))
+    throw new MeshError(code, reply.trim(), readErrorHeaders(response.headers))
   }
 }

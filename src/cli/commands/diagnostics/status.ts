@@ -36,8 +36,7 @@ export function registerStatus(program: Command, context: CliContext): void {
     .option('--table', 'show one line for each partner')
 }
 
-export const earlierServerNote =
-  'the leading server runs an earlier release, which does not report the problems of shares, imports and backups'
+
 
 export async function completeStatus(client: AgentClient): Promise<Status> {
   // Proxies report their failures only on demand, so the problems would be incomplete without this wait.
@@ -66,7 +65,7 @@ async function print({
   all.Problems = [...all.Problems.filter(each => !local.supersedes(each.Cause)), ...local.problems]
   const status = name === undefined ? all : statusOfPartner(all, name)
   const problems = [...status.Problems, ...status.Partners.flatMap(each => each.Problems)]
-  for (const each of problems) each.Advice = withFlags(adviceOf(each), { client, sameAgent })
+  for (const each of problems) each.Advice = withFlags(adviceOf(each), { sameAgent })
   const head = `${status.Name}: ${countText(status.Partners.length, 'partner')}, ${problemCounts(problems)}`
   if (flags.problems) status.Partners = status.Partners.filter(each => each.Problems.length > 0)
   const details = () => {
@@ -75,7 +74,6 @@ async function print({
   }
   const lines = format === 'json' ? JSON.stringify(status, undefined, 2).split('\n') : [head, ...details()]
   say(context, lines.map(visible).join('\n'))
-  if (status.Version === undefined) printNotes(context, [earlierServerNote])
   if (client.wasFiltered) printNotes(context, ['the token may not read everything, so shares, ports, calls and problems may be missing'])
 }
 

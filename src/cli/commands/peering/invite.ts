@@ -13,7 +13,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../../lib/version.ts'
 import { decodeInvitation, invitationsPath, type Invitation } from '../../../wire/sharing/invitation.ts'
 import { keyIdsOfBundle } from '../../../wire/peering/peer-keys.ts'
-import { sharesPath, shareStateOf } from '../../../wire/sharing/shares.ts'
+import { sharesPath } from '../../../wire/sharing/shares.ts'
 import { type PartnerStatus, type Status, statusPath } from '../../../wire/views/status.ts'
 import { printAccess, printWarnings } from '../../access-report.ts'
 import { type AgentCall, agentCommand, durationText, say } from '../../command.ts'
@@ -40,9 +40,9 @@ export function registerInvite(program: Command, context: CliContext): void {
       const name = call.args[0]!
       const body = { PeerName: name, TTL: call.flags.for, Renew: call.flags.renew, NewKeys: call.flags.newKeys }
       const made = await doing(`inviting ${name}`, call.client.json('POST', invitationsPath, { body }))
-      if (body.NewKeys && !made.RefusesKeys) throw new UserError('The agent runs an earlier release, which cannot refuse keys. Upgrade it.')
+      if (body.NewKeys && !made.RefusesKeys) throw new UserError('The agent has not refused the former keys. Upgrade it.')
       const isAgain = body.Renew || made.Access !== undefined
-      const replace = '  isthmus replace-keys   # if your release lacks it: isthmus connect ca drop-roots --all\n'
+      const replace = '  isthmus replace-keys\n'
       const steps = `${made.Access ? replace : ''}  isthmus accept FILE${isAgain ? ' --renew' : ''}`
       const up = `  isthmus up --name ${name} --accept FILE`
       const use = isAgain ? `${steps}\nOn a new host, run instead:\n${up}` : `${up}\nWhere isthmus runs already:\n${steps}`
@@ -161,7 +161,7 @@ async function demandAcceptedKeys(client: AgentClient, name: string) {
   let partner: PartnerStatus | undefined
   const refusal = () => partner?.Problems.find(each => each.Kind === 'trust-refused')
   await poll(async () => {
-    // The token may lack the permission, and an earlier release the route.
+    // The token may lack the permission.
     status = await client.json('GET', statusPath).catch(() => undefined)
     partner = status?.Partners.find(each => each.Name === name)
     return partner?.IsTrusted !== false || refusal() !== undefined
@@ -179,7 +179,7 @@ function shareStep(peer: string, ownVersion: string | undefined, peerVersion?: s
 async function hasAccess(client: AgentClient, peer: string): Promise<boolean> {
   const shares = await doing('listing shares', client.json('GET', sharesPath))
   const isImported = (await readImports(client)).some(row => row.Peer === peer && row.Caller !== '')
-  return isImported || shares.some(row => row.Peer === peer && shareStateOf(row) !== 'denied')
+  return isImported || shares.some(row => row.Peer === peer && row.State !== 'denied')
 }
 
 function explain(error: unknown, { inviter, expiresAt }: Invitation): string {

@@ -53,7 +53,7 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
     ),
     ...peersWith(row => row.Consent === 'open').map(peer => `${peer} has no imports, so every local service may call what it shares`),
     ...peersWith(row => row.Share === 'unknown' && row.Peer !== '*').map(
-      peer => `${peer} has sent no terms: it is not connected, runs Consul or an earlier release, or hides them`,
+      peer => `${peer} has sent no terms: it is not connected, runs Consul, or hides them`,
     ),
   ])
 }
@@ -79,7 +79,7 @@ export async function unsharedNotes(client: AgentClient, peer: string, services:
   })
 }
 
-/** Returns an empty list if the server is of an earlier release, or the token may not read the imports. */
+/** Returns an empty list if the token may not read the imports. */
 export function readImports(client: AgentClient): Promise<ImportRow[]> {
   return client.json('GET', importsPath).catch(() => [])
 }

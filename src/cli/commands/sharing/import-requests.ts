@@ -29,18 +29,16 @@ export function namedServices(args: readonly string[]): string[] {
   return args.flatMap(each => each.split(','))
 }
 
-/** Returns undefined if the agent or its servers run an earlier release, which only lists imports at this path. */
 export async function requestImports(
   { client, flags, args }: AgentCall<ImportFlags>,
   method: 'PUT' | 'DELETE',
   more: object,
-): Promise<ImportResult | undefined> {
+): Promise<ImportResult> {
   const body = { Services: namedServices(args), Callers: flags.for, Hosts: flags.host, DryRun: flags.dryRun, ...more }
   try {
     return await doing(method === 'PUT' ? 'importing' : 'unimporting', client.json(method, importsPath, { body }))
   } catch (error) {
     const response = responseOf(error)
-    if (response?.status === 405) return undefined
     // A refusal of the operation needs no prefix, because it says what was not changed.
     throw response?.status === 400 ? response : error
   }

@@ -6,7 +6,6 @@ import { type ImportTarget, readImportTargets } from '../../../mesh/sharing/impo
 import { agentCommand, commaSeparated, withFormat, type AgentCall } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { KnownNames, printNotes } from '../../known-names.ts'
-import { removeOriginsAtEarlierAgent } from './import-earlier-agent.ts'
 import { listImports, unsharedNotes } from './import-list.ts'
 import { demandNoOrigins } from './import-origins.ts'
 import { openPort } from './import-ports.ts'
@@ -82,7 +81,7 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
   const peers = ofPeers.map(each => each.peer)
   const known = new KnownNames(client)
   if (flags.allPeers && !given && targets.length > 0 && ofPeers.length === targets.length) {
-    await storeImports(call, targets, 'There is no such exception')
+    await storeImports(call, 'There is no such exception')
     return printNotes(context, await known.peeringNotes(peers))
   }
   if (flags.allPeers && (flags.host ?? flags.listen) !== undefined)
@@ -96,7 +95,7 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
       'Write it as: isthmus import SERVICE@PEER... --for SERVICE [--host HOST], or: isthmus import SERVICE@PEER --listen PORT',
     )
   const ifUnchanged = flags.for || flags.host ? 'Already imported' : 'Nothing was changed'
-  const isEnforced = flags.listen === undefined ? await storeImports(call, targets, ifUnchanged) : await openPort(call, targets)
+  const isEnforced = flags.listen === undefined ? await storeImports(call, ifUnchanged) : await openPort(call, targets)
   printNotes(context, [...(await known.serviceNotes(flags.for ?? [], { onlyTypos: true })), ...(await known.peeringNotes(peers))])
   for (const { peer, services } of ofPeers) printNotes(context, await unsharedNotes(client, peer, services))
   if (!flags.dryRun && (flags.for ?? flags.host ?? flags.listen)) await reportNames(call, targets)
@@ -106,14 +105,9 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
 }
 
 /** Returns false if a proxy has not confirmed the change. */
-async function storeImports(call: AgentCall<ImportFlags>, targets: readonly ImportTarget[], ifUnchanged: string): Promise<boolean> {
+async function storeImports(call: AgentCall<ImportFlags>, ifUnchanged: string): Promise<boolean> {
   const { flags } = call
-  let result = await requestImports(call, 'PUT', { AllowedOrigins: flags.allowOrigin, AllPeers: flags.allPeers })
-  if (!flags.for && !flags.host && flags.allowOrigin?.length === 0) result ??= await removeOriginsAtEarlierAgent(call, targets)
-  if (!result)
-    throw new UserError(
-      'The agent or its servers run an earlier release, so nothing was imported. Upgrade them, or use the command of their release.',
-    )
+  const result = await requestImports(call, 'PUT', { AllowedOrigins: flags.allowOrigin, AllPeers: flags.allPeers })
   printImportResult(call, result, `${ifUnchanged}. To see the imports: isthmus import`)
   return result.Access?.IsEnforced !== false
 }

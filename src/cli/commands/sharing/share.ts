@@ -11,7 +11,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { appliedPath, shareKey } from '../../../mesh/apply/applied-files.ts'
 import { appsPath } from '../../../wire/sharing/apps.ts'
-import { sharesPath, type ShareResult, shareStateOf } from '../../../wire/sharing/shares.ts'
+import { sharesPath, type ShareResult } from '../../../wire/sharing/shares.ts'
 import {
   agentCommand,
   checkFormat,
@@ -25,7 +25,6 @@ import {
 } from '../../command.ts'
 import { printAccess } from '../../access-report.ts'
 import type { CliContext } from '../../context.ts'
-import { warnOfDetached } from '../../detached-proxies.ts'
 import { hostOperation } from '../../host-operation.ts'
 import { KnownNames, printNotes } from '../../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../../quota-flags.ts'
@@ -196,20 +195,18 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
         context,
         `The app ${Name} has no shares now. To remove it, run on ${Node}: isthmus remove-app ${shellWord(Name)}${call.sameAgent}`,
       )
-  if (method === 'DELETE') return demandRevoked(call, Services, result).then(() => result)
-  if (result.Access?.IsEnforced === false && result.ReplacesTerms)
+  if (method === 'DELETE') demandRevoked(call, Services, result)
+  else if (result.Access?.IsEnforced === false && result.ReplacesTerms)
     throw new UserError('The new terms are stored, but a proxy named above may still apply the former ones. Take the steps above.')
-  // A server of an earlier release sends no access report, so look for sidecars with outdated rules separately.
-  if (!result.Access && !flags.dryRun && !flags.resume && Diff.length > 0) await warnOfDetached(call, Services)
   return result
 }
 
 /** Throws if nothing was revoked, or if the revocation is incomplete or not enforced. A mistyped name must not look like a revocation. */
-async function demandRevoked(
+function demandRevoked(
   call: AgentCall<Flags>,
   services: string[],
   { Diff, Unmatched = [], Access, IsStillOpen }: ShareResult,
-): Promise<void> {
+): void {
   if (IsStillOpen)
     throw new UserError('The revocation is incomplete: calls still pass, as listed under "Still open". Take the steps above.')
   const doubt = Access?.IsEnforced === false ? '. A proxy named above may not enforce an earlier revocation.' : ''
@@ -220,7 +217,7 @@ async function demandRevoked(
     if (Access?.Open.length) throw new UserError(`The revocation is incomplete: ${text}`)
     call.context.stderr.write(`Warning: ${text}\n`)
   }
-  if (Access ? Access.IsEnforced : call.flags.dryRun || !(await warnOfDetached(call, services.length > 0 ? services : ['*']))) return
+  if (call.flags.dryRun || Access?.IsEnforced) return
   const peers = [...new Set(call.flags.with?.map(each => each.split('@')[1]))].join()
   const command = commandLine(['isthmus', 'unshare', ...services, '--peer', peers])
   throw new UserError(
@@ -243,7 +240,7 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
   const cells = rows.map(row => [
     row.Service,
     row.Caller ? `${row.Caller}@${row.Peer}` : `(${row.Peer})`,
-    `${row.Access}${shareStateOf(row) === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}${row.Group ? ` (sameness group ${row.Group})` : ''}`,
+    `${row.Access}${row.State === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}${row.Group ? ` (sameness group ${row.Group})` : ''}`,
     [row.Limits, row.PeerLimits && `peer: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',
     row.ExpiresAt || 'never',
   ])
@@ -256,7 +253,7 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
   ])
   for (const line of new Set(details)) say(context, line)
   const notes = rows.flatMap(({ Notes = [], Commands }) =>
-    Notes.map(note => withFlags(withCommands(note, Commands), { client, sameAgent })),
+    Notes.map(note => withFlags(withCommands(note, Commands), { sameAgent })),
   )
   for (const note of new Set(notes)) context.stderr.write(`Warning: ${note}\n`)
   const early = rows.filter(row => row.ExpiredEarly)

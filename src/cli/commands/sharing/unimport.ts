@@ -4,7 +4,6 @@ import { nameKey } from '../../../mesh/names/service-name.ts'
 import { readImportTargets } from '../../../mesh/sharing/import-items.ts'
 import type { AgentCall } from '../../command.ts'
 import { KnownNames, printNotes } from '../../known-names.ts'
-import { unimportAtEarlierAgent } from './import-earlier-agent.ts'
 import { type ImportFlags, namedServices, printImportResult, requestImports, unconfirmedText } from './import-requests.ts'
 
 export async function unimport(call: AgentCall<ImportFlags>): Promise<void> {
@@ -13,7 +12,7 @@ export async function unimport(call: AgentCall<ImportFlags>): Promise<void> {
   if (args.length > 0 === (flags.peer !== undefined) || [flags.for, flags.host, flags.peer].some(each => each?.length === 0))
     throw new UserError('Write it as: isthmus unimport SERVICE@PEER... [--for SERVICE] [--host HOST], or: isthmus unimport --peer PEER')
   const targets = flags.peer?.map(peer => ({ peer: nameKey(peer), services: [] })) ?? readImportTargets(namedServices(args))
-  const result = (await requestImports(call, 'DELETE', { Peers: flags.peer })) ?? (await unimportAtEarlierAgent(call, targets))
+  const result = await requestImports(call, 'DELETE', { Peers: flags.peer })
   const ifUnchanged =
     flags.peer && !flags.for ? 'Nothing is imported from that peer, so no local service may call it.' : 'Already withdrawn.'
   printImportResult(call, result, ifUnchanged)

@@ -30,7 +30,7 @@ export interface ControlReply {
 const maxPathBytes = 103
 const replyMs = 180_000
 
-/** Returns undefined if the file system has no sockets. Commands then use signals, as with an earlier release. */
+/** Returns undefined if the file system has no sockets. Commands then use signals. */
 export async function serveControl(
   host: HostDirectory,
   answer: (request: ControlRequest) => Promise<ControlReply>,

@@ -103,7 +103,7 @@ class BySocket extends Supervised {
   }
 }
 
-/** For a supervisor without a control socket: one of an earlier release, or on a file system without sockets. */
+/** For a supervisor without a control socket, on a file system that has no sockets. */
 class BySignals extends Supervised {
   isRunning(role: Role): boolean {
     return verifiedPid(this.host, role) !== undefined

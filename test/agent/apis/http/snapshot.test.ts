@@ -87,17 +87,6 @@ t.test('with a management token, backup and restore are complete', async t => {
   t.equal(await found.problems(), '')
 })
 
-t.test('the command of an earlier release, which cannot ask for it, still gets a sealed archive', async t => {
-  const { url } = await cluster(t, withAcl('deny'))
-  const hasCaKey = async (headers: object) => {
-    const options = { agent: false, headers: { ...headers, 'x-consul-token': root } }
-    const archive = await new Promise<Buffer>(resolve => http.request(`${url}/v1/snapshot`, options, each => resolve(buffer(each))).end())
-    return (await readArchive(archive)).saved.some(({ value }) => value.includes('PRIVATE KEY'))
-  }
-  t.same(await hasCaKey({ connection: 'close' }), false, 'the earlier command gets no readable CA key')
-  t.same(await hasCaKey({}), true, 'another client gets the CA key')
-})
-
 t.test('other callers get no secret and replace no CA, which shows as a problem', async t => {
   const [reporting, open] = [await cluster(t, withAcl('allow')), await cluster(t, {})]
   t.equal((await reporting.ask('snapshot', undefined, '')).status, 403)

@@ -3,7 +3,7 @@
  */
 import type { Command } from 'commander'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
-import { shareStateOf, sharesPath } from '../../../../wire/sharing/shares.ts'
+import { sharesPath } from '../../../../wire/sharing/shares.ts'
 import { doing } from '../../../../api-client/errors.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { UserError } from '../../../../lib/user-error.ts'
@@ -268,7 +268,7 @@ async function refusePeer({ client, sameAgent }: AgentCall, { source, destinatio
   // Consul has no shares.
   const shares = action === 'allow' && entry ? await client.json('GET', sharesPath).catch(() => []) : []
   const share = shares.find(each => isSameName(each.Service, destination) && each.Caller === source && each.Peer === peer)
-  if (share && shareStateOf(share) === 'expired')
+  if (share && share.State === 'expired')
     throw new UserError(
       `${source}@${peer} is a service of a peer, and its share has expired. To renew it: ${shareCommand(action, `${source}@${peer}`, destination)} --for 30d${sameAgent}`,
     )

@@ -104,7 +104,7 @@ async function writeEntry(
   const before = (await storedRules(client, kind, name)) ?? []
   const answer = await doing(`writing config entry ${label}`, client.call('PUT', '/v1/config', { query: { cas }, body: entry }))
   if (!client.parse(answer.body)) throw new UserError(`Config entry not updated: ${label}`)
-  warnOf(answer, label, context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), { client, sameAgent }))
+  warnOf(answer, label, context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), { sameAgent }))
   say(context, `Config entry written: ${label}`)
   const after = await storedRules(client, kind, name)
   if (after !== undefined) printNotes(context, await writtenEntryNotes(label, before, after, known))

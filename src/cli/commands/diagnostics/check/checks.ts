@@ -19,7 +19,6 @@ import { sharesPath, type ShareRow } from '../../../../wire/sharing/shares.ts'
 import { agentProblemsPath } from '../../../../wire/views/status.ts'
 import type { CliContext } from '../../../context.ts'
 import { readImports } from '../../sharing/import-list.ts'
-import { earlierServerNote } from '../status.ts'
 import { completeSummary } from '../top/top.ts'
 import { hostProblems } from '../../up/host-problems.ts'
 import { Causes } from './causes.ts'
@@ -55,7 +54,6 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
     [
       ok(`${client.address} responds, in the cluster ${summary.datacenter}`),
       ...partly,
-      ...(summary.isCauses ? [] : [warning(earlierServerNote, 'upgrade it; on a host of "isthmus up", repeat that command')]),
       ...(await agentWarnings(client)),
       ...(await checkNode(client)),
       ...local.problems.map(({ Severity, Text, Advice }) => (Severity === 'critical' ? failed : warning)(Text, Advice)),
@@ -110,7 +108,7 @@ function orElse(results: Result[], text: string): Result[] {
   return results.length > 0 ? results : [ok(text)]
 }
 
-/** Reports nothing for an agent of an earlier release, or if the token lacks `agent:read`. */
+/** Reports nothing if the token lacks `agent:read`. */
 async function agentWarnings(client: AgentClient): Promise<Result[]> {
   const problems = await client.json('GET', agentProblemsPath).catch(() => [])
   return problems.map(each => warning(each.Text, adviceOf(each)))
@@ -204,13 +202,13 @@ async function checkImports(
 }
 
 /** Checks the shares that no problem concerns. */
-async function workingShares(client: AgentClient, { problems, peers, isCauses }: TrafficSummary): Promise<Result[]> {
+async function workingShares(client: AgentClient, { problems, peers }: TrafficSummary): Promise<Result[]> {
   const guests = new Set(peers.flatMap(each => (each.isGuest ? each.peer : [])))
   const connected = new Set(peers.flatMap(each => (each.state === 'ACTIVE' ? each.peer : [])))
   const serious = problems.filter(each => each.severity === 'critical' || kindOf(each).section === 'shares')
   const concerns = ({ Service, Peer, Targets = [] }: ShareRow, { kind, peer, service, cause }: Problem) =>
     [Peer, ''].includes(peer) && (cause !== undefined || kind.startsWith('gateway-') || ['', Service, ...Targets].includes(service))
-  const rows = isCauses ? await client.json('GET', sharesPath) : []
+  const rows = await client.json('GET', sharesPath)
   const working = rows.filter(row => row.State === 'active' && row.Service !== '*' && !serious.some(each => concerns(row, each)))
   const results: Result[] = []
   for (const group of groupsOf(working, row => row.Service)) {

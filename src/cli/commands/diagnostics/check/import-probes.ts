@@ -20,7 +20,7 @@ export interface ImportProbes {
 }
 
 export async function askWhy(client: AgentClient, query: Record<string, string>): Promise<WhyReport> {
-  const answer = await client.json('GET', '/v1/isthmus/why', { query: { ...query, extended: 'true' } })
+  const answer = await client.json('GET', '/v1/isthmus/why', { query })
   const decoded = decode(WhyReport, answer, { ignores: () => true })
   if (!decoded.ok) throw new Error(`this version cannot read the response of ${client.address}`)
   return decoded.value

@@ -72,7 +72,7 @@ async function clusterSections(client: AgentClient, all: Status, name: string | 
   for (const each of Partners) probes.push(...(await probeLines(client, each)))
   const logs = await client.json('GET', logsPath).catch(() => undefined)
   const logLines = logs?.flatMap(each => each.lines.flatMap(line => disclosure.logLine(line) ?? []))
-  const processes = new Set([`server ${Version ?? 'of an earlier release'}`, ...(logs ?? []).map(each => `${each.role} ${each.version}`)])
+  const processes = new Set([`server ${Version}`, ...(logs ?? []).map(each => `${each.role} ${each.version}`)])
   return [
     ...section(`Cluster ${Name}`, filtered([`clock ${Time}`, ...processes])),
     ...section('Problems', [

@@ -99,7 +99,7 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
   const lines = columns(['SERVICE', 'UP', 'REQ/S', 'ERR', 'DENY/S', 'CONN/S', 'P50', 'P90', 'P99', 'CERT'], rows, width)
   if (omitted.services > 0) lines.push({ text: `and ${omitted.services} more: name services, or raise --limit` })
   const silent = services.reduce((sum, each) => sum + Math.max(0, each.proxiesUp - each.proxiesReporting), 0)
-  if (complete && silent > 0) lines.push({ text: `Proxies without a report: ${silent} (starting, detached, or of an older release).` })
+  if (complete && silent > 0) lines.push({ text: `Proxies without a report: ${silent} (starting or detached).` })
   return lines
 }
 

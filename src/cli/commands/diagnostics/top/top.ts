@@ -62,7 +62,7 @@ export async function completeSummary(client: AgentClient, query: Query, waitMs 
 
 async function printOnce({ client, flags, args, context, sameAgent }: AgentCall<Flags>): Promise<void> {
   const answer = await completeSummary(client, { name: args, limit: flags.limit })
-  for (const each of answer.summary.problems) each.advice = withFlags(withCommands(each.advice, each.commands), { client, sameAgent })
+  for (const each of answer.summary.problems) each.advice = withFlags(withCommands(each.advice, each.commands), { sameAgent })
   // `visible` escapes control characters in JSON syntax, so the output remains valid JSON.
   const lines =
     flags.format === 'json'

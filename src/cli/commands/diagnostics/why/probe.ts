@@ -320,14 +320,9 @@ function sendHttp2(facts: WhyProbe, method: string, path: string, headers: reado
   })
 }
 
-/** A sidecar of an earlier release sends no refusal header, so its body is read instead. */
-function earlierReason(body: string): string | undefined {
-  return body === 'malformed request path' ? 'malformed-path' : body.startsWith('over the limit') ? 'rate-limited' : undefined
-}
-
 /** Converts a response to an outcome. A sidecar's own responses have the refusal header, or else the status and body of Envoy's. */
 function answered(status: number, body: string, denial: string, refusal: string | undefined): Outcome {
-  const reason = refusal === undefined ? earlierReason(body) : readRefusal(refusal).reason
+  const reason = refusal && readRefusal(refusal).reason
   const said = denial === '' ? '' : `; ${denial}`
   const text = `answered with ${status}${said}`
   if (status === 403 && body === 'RBAC: access denied') return { verdict: 'deny', text, status }

@@ -12,6 +12,6 @@ import { isAgentHere } from '../../../host-operation.ts'
 export async function probeAsProxy(client: AgentClient, query: Call['query'], facts: WhyProbe, testsSize = true): Promise<EndpointProbe[]> {
   if (!isAgentHere(client) || !facts.targets.some(each => each.leavesCluster)) return probeEndpoints(facts, testsSize)
   const asked = { query: { ...query, 'large-packets': testsSize ? 'true' : undefined } }
-  // An earlier release lacks the route.
+  // The token may lack the permission for this route.
   return (await client.json('GET', probePath, asked).catch(() => null)) ?? probeEndpoints(facts, testsSize)
 }

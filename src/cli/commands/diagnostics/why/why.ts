@@ -33,7 +33,7 @@ export function registerWhy(program: Command, context: CliContext): void {
     const format = checkFormat(flags.format)
     const url = urlQuestionOf(call.args)
     const query = { path: '', ...(url ?? questionOf(call.args)), peer: flags.peer, header: flags.header }
-    const asking = client.json('GET', '/v1/isthmus/why', { query: { ...query, extended: 'true' } })
+    const asking = client.json('GET', '/v1/isthmus/why', { query })
     const answer = await doing('asking why', asking)
     const decoded = decode(WhyReport, answer, { ignores: () => true })
     if (!decoded.ok)

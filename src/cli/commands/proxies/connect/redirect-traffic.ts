@@ -127,25 +127,13 @@ async function redirectionOf(flags: Flags, client: AgentClient, context: CliCont
     app,
     inboundPort: inboundPort ?? 0,
     outboundPort: self?.transparent?.outboundPort ?? flags.proxyOutboundPort ?? capturePorts.outbound,
-    dns: flags.dns ? sidecarDns(app?.address ?? '127.0.0.1', flags, context) : otherDns,
+    dns: flags.dns ? { host: app?.address ?? '127.0.0.1', port: capturePorts.dnsRelay } : otherDns,
     excludedUids: [...(flags.proxyGid === undefined ? [proxyUid] : []), ...(flags.excludeUid ?? [])],
     proxyIds: flags.proxyGid === undefined ? undefined : { uid: proxyUid, gid: flags.proxyGid },
     openUdpPorts: flags.closeInboundUdp ? (flags.openUdpPort ?? []) : undefined,
     excludedInboundPorts: [...(flags.excludeInboundPort ?? []), ...(self ? ownPorts(self) : [])],
     excludedOutboundPorts: flags.excludeOutboundPort ?? [],
     excludedNetworks: flags.excludeOutboundCidr ?? [],
-  }
-}
-
-/**
- * Returns the sidecar's address for DNS queries: the relay port, or the older DNS port if a running sidecar of an earlier release listens
- * only there.
- */
-function sidecarDns(host: string, flags: Flags, context: CliContext): HostPort {
-  const listens = (port: number) => Boolean(listenersAt({ host, port }, flags, context)?.length)
-  return {
-    host,
-    port: !flags.print && listens(capturePorts.dns) && !listens(capturePorts.dnsRelay) ? capturePorts.dns : capturePorts.dnsRelay,
   }
 }
 
@@ -195,9 +183,7 @@ function undo(rules: string, flags: Flags, context: CliContext): string {
   )
 }
 
-function* warningsOf({ app, outboundPort, dns }: Redirection, flags: Flags, context: CliContext): Generator<string> {
-  if (flags.dns && dns?.port === capturePorts.dns)
-    yield 'the sidecar runs an earlier release, which sends all queries to the servers of resolv.conf: upgrade it, then run this command again'
+function* warningsOf({ app, outboundPort }: Redirection, flags: Flags, context: CliContext): Generator<string> {
   const listeners = listenersAt({ host: app?.address ?? '127.0.0.1', port: outboundPort }, flags, context)
   const other = app && listeners?.find(({ uid }) => uid !== flags.proxyUid && !flags.excludeUid?.includes(uid))
   if (other) yield `a program of user ${other.uid} has the capture port, so captured connections fail: stop it, or correct --proxy-uid`

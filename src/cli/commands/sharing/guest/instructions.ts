@@ -1,4 +1,4 @@
-/** `isthmus guest instructions`: prints the text to send to a guest. It is composed here, because earlier servers have no route for it. */
+/** `isthmus guest instructions`: prints the text to send to a guest. */
 import { doing } from '../../../../api-client/errors.ts'
 import { guestInstructions } from '../../../../wire/sharing/guest-instructions.ts'
 import { sharesPath } from '../../../../wire/sharing/shares.ts'

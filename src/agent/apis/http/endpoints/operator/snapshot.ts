@@ -9,7 +9,6 @@ import { isHostOfUp } from '../../../../../mesh/catalog/single-host.ts'
 import type { RestoreReport } from '../../../../../wire/sharing/access-report.ts'
 import { watchFiles } from '../../access/restored-files.ts'
 import { watchRestore } from '../../access/restore.ts'
-import { isEarlierCommand } from '../../earlier-command.ts'
 import { empty, json, metaHeaders, text, type RawReply } from '../../reply.ts'
 import { refusePeer } from '../../request.ts'
 import { type Route, route, type ServerCall } from '../../route.ts'
@@ -31,7 +30,7 @@ async function save(call: ServerCall): Promise<RawReply> {
   refusePeer(call, shared)
   const secrets = call.query.has('without-key')
     ? 'sealed'
-    : isManagement(call) && !isEarlierCommand(call.rawHeaders, call.origin)
+    : isManagement(call)
       ? 'opened'
       : 'withheld'
   const { archive, revision } = await call.agent.backup.save(secrets)

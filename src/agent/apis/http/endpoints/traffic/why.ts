@@ -7,7 +7,7 @@ import { encode } from '../../../../../lib/shape.ts'
 import { requestFacts } from '../../../../../mesh/routing/forwarded.ts'
 import { byteString } from '../../../../../mesh/match/path.ts'
 import type { RouteFacts } from '../../../../../mesh/match/http-facts.ts'
-import { BasicWhyReport, parseServiceName, WhyReport, type ServiceName } from '../../../../../mesh/explain/why-report.ts'
+import { parseServiceName, WhyReport, type ServiceName } from '../../../../../mesh/explain/why-report.ts'
 import { authorityOf, defaultPorts, parseUrl, type Origin } from '../../../../../mesh/explain/edge-admission.ts'
 import { noPod, type Located } from '../../../../../mesh/explain/why-kubernetes.ts'
 import { podMeta } from '../../../../../mesh/catalog/kubernetes.ts'
@@ -38,7 +38,7 @@ import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
 const limits = { headers: 64, pathLength: 8192 } as const
 
 async function why(call: Call) {
-  return json(encode(call.query.has('extended') ? WhyReport : BasicWhyReport, await whyReport(call)))
+  return json(encode(WhyReport, await whyReport(call)))
 }
 
 /** Builds the explanation of a call. Without `token`, it shows nothing of other partitions except their exports. */

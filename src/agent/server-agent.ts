@@ -46,7 +46,6 @@ import { meshMetrics } from './operations/diagnostics/metrics.ts'
 import type { Traffic } from './operations/diagnostics/traffic.ts'
 import { WriteFailures } from './mesh/traffic/write-failures.ts'
 import { firstAclRecords } from './identity/acl/partition-access.ts'
-import { partitionsFormat } from './state/catalog/open-store.ts'
 import { PartitionRecords } from './state/catalog/partition-records.ts'
 import { wirePartition } from './wiring/partitions/partition-parts.ts'
 import { partitionServices } from './wiring/partitions/partition-services.ts'
@@ -147,8 +146,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const files = new ConfiguredServices(localAgent)
     await files.apply(config)
     const peers = config.peering.enabled && config.connect.enabled
-    const olderServers = () => servers.olderThan(partitionsFormat)
-    const records = new PartitionRecords({ store, tables, firstRecords: firstAclRecords(), olderServers, clock })
+    const records = new PartitionRecords({ store, tables, firstRecords: firstAclRecords(), clock })
     const partitions = new Partitions({ records, tables, clock, logger })
     const forServices = { node: config.nodeName, tables, leaderStore, writers: data, acl, ca, peerings, clock, logger }
     const { snapshots, ...services } = partitionServices(config, forServices, closing)

@@ -4,7 +4,6 @@
  */
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import { unescape } from 'node:querystring'
-import { readCommandsHeader } from '../lib/text/commands-header.ts'
 import type { AgentAddress } from '../lib/net/agent-address.ts'
 import { messageOf, errorDetailHeader, readErrorHeaders } from '../lib/errors.ts'
 import { readLimited } from '../lib/net/read-limited.ts'

@@ -13,7 +13,6 @@ import { withStartingAgent } from './process/absent-agent.ts'
 import { memberMeta } from '../mesh/names/service-name.ts'
 import { hostSource, isStatedSource, sourceAddressKey, sourceAddressMeta } from '../mesh/catalog/source-address.ts'
 import { hostSourceProblem, networkAddress } from '../lib/net/host-network.ts'
-import { demandHostSource } from '../registration/host-source-support.ts'
 
 export interface ServiceFlags {
   service?: string
@@ -93,7 +92,6 @@ export async function applyServiceDefaults(call: AgentCall<ServiceFlags>): Promi
  */
 async function rememberSourceAddress({ client, flags: { as: name, sourceAddress } }: AgentCall<ServiceFlags>): Promise<void> {
   if (sourceAddress === undefined || sourceAddress === ipv6Loopback) return
-  if (sourceAddress === hostSource) await demandHostSource(path => client.json('GET', path))
   // Write the service's effective protocol too, because a new service-defaults entry without a protocol would make the service tcp.
   const { Chain } = await client.json('GET', apiPath('/v1/discovery-chain/*', name!))
   await editEntry<{ Protocol: string; Meta: Record<string, string> }>(client, 'service-defaults', name!, ({ Protocol, Meta }) =>

@@ -6,6 +6,17 @@ export const version = '0.5.0'
 /** The last format in agent/state/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
 export const dataFormat = 11
 
+/** The protocol number that the processes of a cluster exchange. Each release raises it, along with the data format. */
+export const protocol = dataFormat
+
+/** The only other release that a cluster runs beside this one, for a rolling upgrade. */
+export const previousRelease = { version: '0.5.0', protocol: 10 } as const
+
+/** Returns the refusal of a process with this protocol number, or undefined if it may take part. */
+export function protocolRefusal(name: string, its: number): string | undefined {
+  return its < previousRelease.protocol ? `${name} runs a release before ${previousRelease.version}. Upgrade it.` : undefined
+}
+
 /** Defined by scripts/build-program.js. */
 declare const ISTHMUS_COMMIT: string | undefined
 

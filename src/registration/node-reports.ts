@@ -10,8 +10,6 @@ import { encode } from '../lib/shape.ts'
 import { InternalClient } from '../api-client/internal-client.ts'
 import { clockHeader, internalApi, proxyReportMs } from '../wire/proxies/internal-api.ts'
 import { ProxyNodeReport, checkCausesHeader, encodeCauses } from '../wire/proxies/proxy-node-report.ts'
-import { registersHostSource } from '../mesh/catalog/source-address.ts'
-import { demandHostSource } from './host-source-support.ts'
 
 const timeoutMs = 5000
 
@@ -47,7 +45,6 @@ export class NodeReports {
     const request = (this.#request = new AbortController())
     const timer = setTimeout(() => request.abort(), timeoutMs)
     try {
-      if (report.services.some(registersHostSource)) await demandHostSource(path => this.#client.get(path, request.signal))
       await this.#client.put(internalApi.proxyNode(name), encode(ProxyNodeReport, report), request.signal, {
         [clockHeader]: String(Date.now()),
         [checkCausesHeader]: encodeCauses(report),

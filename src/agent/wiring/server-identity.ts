@@ -4,7 +4,6 @@ import { AccessControl, type AccessControlOptions } from '../identity/acl/access
 import { CertificateAuthority, type CertificateAuthorityOptions } from '../identity/ca/authority.ts'
 import type { AgentConfig } from '../identity/config/load.ts'
 import { withManagementToken } from './self/own-access.ts'
-import { checksumFormat } from '../state/catalog/open-store.ts'
 import type { Servers } from '../nodes/servers/servers.ts'
 
 export async function openAccessControl(
@@ -38,7 +37,6 @@ export async function openCa(
       clusterId: typeof clusterId === 'string' ? clusterId : undefined,
       provider: connect.caProvider,
       initialConfig: connect.caConfig,
-      olderServers: () => servers.olderThan(checksumFormat),
     }),
   )
 }

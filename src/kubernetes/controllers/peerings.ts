@@ -107,8 +107,6 @@ async function applyGuest(scope: ResourceScope, resource: CustomResource, meta: 
   const { name } = resource.metadata
   const current = parts.tables.peering(name).value
   if (current && !current.guest) return [`${name} has become a peer; delete this resource, which leaves the peering in place`]
-  const older = parts.configEntries.unawareServers
-  if (older.length > 0) throw invalid(`the servers ${older.join(', ')} do not know guests; update them first`)
   await writeConfirmed(scope, meta[sourceMeta]!, 'guest write', () =>
     parts.peerings.putGuest(name, guestOf(resource), current?.modifyIndex ?? 0, meta),
   )

@@ -56,7 +56,6 @@ export class ClusterGuard {
         `the agent now belongs to another cluster; ${kept}. Start the agent with its former data_dir or restore its backup; to move this proxy to the other cluster, ${step}`,
       ]
     }
-    // During a rolling upgrade, the servers of an earlier release send no generation.
     if ((localRootsIn(resources)?.generation ?? Infinity) < this.#generation)
       return [
         'the server was replaced',

@@ -5,6 +5,7 @@
  */
 import { hash } from 'node:crypto'
 import * as z from 'zod'
+import { previousRelease } from '../../lib/version.ts'
 import { HealthCheck } from '../../mesh/catalog/check.ts'
 import { Node } from '../../mesh/catalog/node.ts'
 import { NodeService } from '../../mesh/catalog/service.ts'
@@ -25,7 +26,7 @@ export const partitionLinkVersion = 2
 export const defaultNodePort = 8300
 
 export const nodeApi = {
-  /** POST Generations -> Greeting: the first call of each connection, repeated now and then. Needs no client certificate; older servers refuse it. */
+  /** POST Generations -> Greeting: the first call of each connection, repeated now and then. Needs no client certificate. */
   hello: '/hello',
   /** POST JoinRequest -> JoinReply. Needs no client certificate, and neither does `proof`. */
   join: '/join',
@@ -69,20 +70,19 @@ export const translateWanHeader = 'translate-wan-addrs'
  */
 export const Generations = z.object({
   generation: z.number().int().nonnegative(),
-  /**
-   * True if the agent understands `refusal` in the server's greeting. If it does not, a server that currently accepts no agents just closes
-   * the connection.
-   */
+  /** Always true: the agent understands `refusal` in the server's greeting. */
   readsRefusal: z.boolean().optional(),
-  /** The wall clock of the agent. Earlier releases do not send it. */
-  nowMs: z.number().optional(),
+  /** The wall clock of the agent. */
+  nowMs: z.number(),
+  /** See lib/version.ts. */
+  protocol: z.number().int().default(previousRelease.protocol),
 })
 export type Generations = z.infer<typeof Generations>
 
-/** `host:port` of the live servers. Absent if there is only one server, or if it runs an earlier release. */
+/** `host:port` of the live servers. Absent if there is only one server. */
 const ServerAddresses = z.array(z.string().max(300)).max(64).optional()
 
-/** A server's response to `hello`. Servers of earlier releases send only their generation. */
+/** A server's response to `hello`. */
 export const Greeting = z.object({
   generation: z.number().int().nonnegative(),
   servers: ServerAddresses,
@@ -179,8 +179,8 @@ export type NodeSet = z.infer<typeof NodeSet>
 export const NodeSetReply = z.object({
   /** The reason for each refused service or check, by id. They are tried again with the next set. */
   refused: z.record(z.string(), z.string()).default({}),
-  /** The ids in `refused` whose ACL token is unknown or lacks a permission. Earlier servers do not send it. */
-  denied: z.array(z.string()).optional(),
+  /** The ids in `refused` whose ACL token is unknown or lacks a permission. */
+  denied: z.array(z.string()).default([]),
   /** The catalog's index once this set is applied. */
   index: z.number().int(),
 })

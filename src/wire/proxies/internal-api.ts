@@ -33,7 +33,7 @@ export const remoteProxyHeader = 'x-isthmus-remote-proxy'
 export const registrationTokenHeader = 'x-isthmus-registration-token'
 
 export const internalApi = {
-  /** GET -> the lowest data format among the servers. Needs no token. Servers before format 7 answer 404. */
+  /** GET -> the lowest data format among the servers. Needs no token. */
   dataFormat: '/v1/internal/isthmus/data-format',
   /**
    * GET, chunked application/x-ndjson, one SnapshotLine a line: first all resources and a `sync`, then changes, each group ended by a

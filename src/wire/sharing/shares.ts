@@ -7,7 +7,7 @@ import { duration } from '../../lib/shape.ts'
 import { Quota } from '../../mesh/config/quotas.ts'
 import type { Diffed } from '../../mesh/sharing/differences.ts'
 import type { AccessReport } from './access-report.ts'
-import { type ShareState, hasExpired } from '../../mesh/sharing/share-state.ts'
+import { type ShareState } from '../../mesh/sharing/share-state.ts'
 
 export const sharesPath = '/v1/isthmus/shares'
 

@@ -12,7 +12,6 @@ import { isSameName, sidecarId } from '../../../mesh/names/service-name.ts'
 import type { Capability } from '../../../wire/snapshots/proxy-capabilities.ts'
 import type { RoutePattern, ResponseOf } from '../../../wire/api/api.ts'
 import { definitionOf } from '../../operations/apps/managed-services.ts'
-import { appsFormat } from '../../state/catalog/open-store.ts'
 import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import { partsOf } from './access/sharing.ts'
 import { askedNode } from './asked-agent.ts'
@@ -39,9 +38,6 @@ export function clusterStep<Path extends StepPath, Input extends object>(
 ): ClusterStep<Input, ResponseOf<'PUT', Path>> {
   const runHere = async (call: Call, input: Input) => {
     await call.unfiltered.catchUp()
-    const older = call.agent.servers.olderThan(appsFormat)
-    if (older.length > 0)
-      throw new MeshError('conflict', `The servers ${older.join(', ')} would misread apps and ports; update them first.`)
     return step(call, input).catch((error: unknown) => {
       // `invalid` has the status 500, which a client agent could not tell from a failure with an unknown outcome.
       throw error instanceof MeshError && error.code === 'invalid' ? badRequest(error.message) : error

@@ -81,7 +81,7 @@ export class CertificateAuthority {
   readonly #signings = new WeakMap<SigningRoot, Signing>()
 
   private constructor(options: CertificateAuthorityOptions, state: CaState, { revision, isNew }: { revision: number; isNew: boolean }) {
-    const { store, leaderStore = store, isLeading = () => true, olderServers = () => [], clock = systemClock, logger } = options
+    const { store, leaderStore = store, isLeading = () => true, clock = systemClock, logger } = options
     this.isNew = isNew
     this.#store = store
     this.#tables = options.tables
@@ -101,7 +101,7 @@ export class CertificateAuthority {
       if (root !== previous || isDrop) for (const { leaves } of this.#partitions.values()) leaves.rootChanged(isDrop)
       for (const listener of this.#listeners) listener()
     }
-    this.#keeper = new RootKeeper({ ...options, leaderStore, isLeading, olderServers, clock, onChange }, state, revision)
+    this.#keeper = new RootKeeper({ ...options, leaderStore, isLeading, clock, onChange }, state, revision)
   }
 
   /** Opens the CA; creates the cluster's id and first root if there are none. */

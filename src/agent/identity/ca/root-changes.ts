@@ -2,7 +2,6 @@
  * Plans the changes of the CA's roots as store operations. A new root becomes active at once if the active one can cross-sign it. Otherwise
  * it is staged: it joins the trust bundle first, and signs only when all peers, hosts and proxies have it.
  */
-import { MeshError } from '../../../lib/errors.ts'
 import type { CaRoot } from '../../state/catalog/tables/tables.ts'
 import type { Op } from '../../state/store/store.ts'
 import { deleteRoot, isSupplied, putKey, putRoot, type CaState, type SerialNumbers } from './ca-records.ts'
@@ -13,8 +12,6 @@ import { crossSign, type SigningRoot } from './root.ts'
 export interface ChangeParts {
   serials: SerialNumbers
   datacenter: string
-  /** Returns the servers whose release supports neither issuers nor staged roots. */
-  olderServers: () => string[]
 }
 
 export interface RootChange {
@@ -33,7 +30,6 @@ export async function changeRoot(state: CaState, { next, isForeign, crossSignsUn
   if (configuration.droppedRootIds?.includes(root.id))
     throw providerError(`the root ${root.id} was dropped as compromised, and is never accepted again; use another CA`)
   if (isForeign) await checkByHandshake(next, parts.datacenter)
-  if (root.issuerChain) requireNewServers(parts, 'an issuer below an anchor')
   const ops = [...(staged?.root.id === root.id ? [] : cancelStaging(state)), putKey(root.id, key)]
   if (root.id === active.root.id) return [...ops, putRoot({ ...root, intermediateCerts: active.root.intermediateCerts })]
   if (crossSignsUntilMs === undefined) return [...ops, ...activation(state, root)]
@@ -48,7 +44,6 @@ export async function changeRoot(state: CaState, { next, isForeign, crossSignsUn
     if (isBuiltIn || (await handshakeProblem({ root: crossSigned, key }, active.root.rootCert, parts.datacenter)) === undefined)
       return [...ops, ...activation(state, crossSigned)]
   }
-  requireNewServers(parts, 'a new root that the active one may not cross-sign, unless ForceWithoutCrossSigning is set')
   return [...ops, putRoot({ ...root, active: false, isStaged: true })]
 }
 
@@ -71,10 +66,4 @@ export function dropRoots({ roots }: CaState, kept: CaRoot): { ops: Op[]; droppe
     ops: [...dropped.flatMap(deleteRoot), putRoot({ ...kept, active: true, isStaged: undefined, intermediateCerts: null })],
     dropped,
   }
-}
-
-function requireNewServers({ olderServers }: ChangeParts, feature: string): void {
-  const older = olderServers()
-  if (older.length > 0)
-    throw new MeshError('unsupported', `upgrade the servers ${older.join(', ')} first: their release cannot use ${feature}`)
 }

@@ -42,7 +42,6 @@ export interface RootKeeperOptions extends FirstRootOptions {
   /** The leader's view of the store, for automatic changes such as renewals. */
   leaderStore: Store
   isLeading: () => boolean
-  olderServers: () => string[]
   /** How far the slowest known clock of a peer or host is behind. */
   clockLagMs?: () => number
   tables: Tables

@@ -173,7 +173,7 @@ export class NodeSessions {
     session.on('stream', (stream, headers) => {
       stream.on('error', () => stream.destroy())
       if (headers[path] !== nodeApi.hello) return end(session, reason)
-      this.#streams.greetRefused(stream, reason, () => end(session, reason))
+      this.#streams.greetRefused(stream, reason)
     })
   }
 

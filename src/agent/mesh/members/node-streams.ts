@@ -6,6 +6,7 @@ import { constants, type IncomingHttpHeaders, type ServerHttp2Stream } from 'nod
 import type { Duplex } from 'node:stream'
 import type { TLSSocket } from 'node:tls'
 import { MeshError } from '../../../lib/errors.ts'
+import { protocolRefusal } from '../../../lib/version.ts'
 import { logInternalError } from '../../../lib/internal-error.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { Origin } from '../../../lib/net/origin.ts'
@@ -62,8 +63,10 @@ export class NodeStreams {
    */
   greet(stream: ServerHttp2Stream, node: ConnectedNode | undefined): void {
     void this.#answer(stream, async () => {
-      const { generation: seen, nowMs } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
-      if (node?.name && nowMs !== undefined) node.handlers.noteClock?.(node.name, nowMs)
+      const { generation: seen, nowMs, protocol } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
+      const refusal = protocolRefusal('This agent', protocol)
+      if (refusal) throw new MeshError('unsupported', refusal)
+      if (node?.name) node.handlers.noteClock?.(node.name, nowMs)
       const generation = (await this.#options.generation?.()) ?? 0
       if (seen > generation && node && !this.#isReplaced) {
         this.#isReplaced = true
@@ -76,14 +79,10 @@ export class NodeStreams {
     })
   }
 
-  /**
-   * Sends a refused agent the reason and the addresses of the other servers. An agent of an earlier release cannot read the reason in this
-   * response, so `endSession` is called for it, which sends the reason in a GOAWAY.
-   */
-  greetRefused(stream: ServerHttp2Stream, reason: string, endSession: () => void): void {
+  /** Sends a refused agent the reason and the addresses of the other servers. */
+  greetRefused(stream: ServerHttp2Stream, reason: string): void {
     void this.#answer(stream, async () => {
-      const { readsRefusal } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
-      if (!readsRefusal) endSession()
+      await readLimited(stream, nodePortLimits.joinBytes)
       return asJson({ ...this.#greeting(await this.#options.generation?.()), refusal: reason } satisfies Greeting)
     })
   }

@@ -3,9 +3,12 @@
  * the next leader continues.
  */
 import type { Clock } from '../../../lib/clock.ts'
+import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
+import { previousRelease, protocolRefusal } from '../../../lib/version.ts'
 import type { SharedFormat } from '../../state/store/shared-format.ts'
 import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import type { ServerRecord, ServerTable } from './server-table.ts'
 import type { Servers } from './servers.ts'
 
 export interface FormatChangeOptions {
@@ -23,6 +26,15 @@ const graceMs = 60_000
  * format.
  */
 const lateWriteMs = 10_000
+
+/** Throws if a live server is too old to run beside this one. Otherwise raises the format of the data, so that no such server can return. */
+export async function refuseOldServers(table: ServerTable, own: ServerRecord, format: Pick<SharedFormat, 'raise'>): Promise<void> {
+  for (const { id, node, dataFormat } of table.list().value) {
+    const refusal = id === own.id ? undefined : protocolRefusal(`The server ${node}`, dataFormat)
+    if (refusal) throw new MeshError('unsupported', refusal)
+  }
+  await format.raise(Math.min(previousRelease.protocol, own.dataFormat))
+}
 
 export class FormatChange {
   readonly #options: FormatChangeOptions

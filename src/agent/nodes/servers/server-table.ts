@@ -28,8 +28,8 @@ export const ServerRecord = z.object({
   /** The newest data format that the server can read. */
   dataFormat: z.number().int().default(0),
   meta: z.record(z.string(), z.string()).default({}),
-  /** The webhooks whose URLs the server has: `notify` and `heartbeat`. Servers of format 9 do not say. */
-  hooks: z.array(z.string()).optional(),
+  /** The webhooks whose URLs the server has: `notify` and `heartbeat`. */
+  hooks: z.array(z.string()).default([]),
   /** When the server started, in wall-clock ms. */
   startedAt: z.number().default(0),
   createIndex: z.number().default(0),

@@ -6,7 +6,6 @@ import { isSameName } from '../../../mesh/names/service-name.ts'
 import { Applied, type AppliedEntry, appliedPath } from '../../../mesh/apply/applied-files.ts'
 import type { OwnApi } from './own-api.ts'
 
-/** Earlier releases send no heartbeat, and wait for this long after the last write of a run. */
 const leaseMs = 60_000
 const heartbeatMs = 2000
 const pollMs = 250
@@ -55,7 +54,7 @@ export async function withRecord<T>(
   const hasCrashed = (entry: AppliedEntry) => {
     const version = `${entry.index} ${entry.node}`
     silentPolls.set(version, (silentPolls.get(version) ?? 0) + 1)
-    return entry.applied.hasHeartbeat && silentPolls.get(version)! > maxSilentPolls
+    return silentPolls.get(version)! > maxSilentPolls
   }
   const acquire = async () => {
     const entries = await api('GET', appliedPath)
@@ -85,8 +84,7 @@ export async function withRecord<T>(
 
 /** Without a heartbeat, a lease that ends too late is ignored, because a wrong clock would otherwise block all runs. */
 function hasLease({ applied }: AppliedEntry): boolean {
-  const leftMs = applied.leaseEndMs - Date.now()
-  return leftMs > 0 && (applied.hasHeartbeat || leftMs <= leaseMs)
+  return applied.leaseEndMs > Date.now()
 }
 
 function falseIfConflict(error: unknown): false {

@@ -288,8 +288,7 @@ export class Traffic {
       appliedFiles: appliedFiles.filter(each => !each.isRemoved),
       openRestrictions,
       brokenNames,
-      // A server of an earlier release does not say whether it has one.
-      hasPoster: living.some(each => each.hooks?.includes('notify') ?? true),
+      hasPoster: living.some(each => each.hooks.includes('notify')),
       isUp,
       isTemporary,
       streams: routed?.streams ?? [],

@@ -4,8 +4,6 @@ import type { Servers } from '../../nodes/servers/servers.ts'
 
 export function isResponsibleFor(hook: Hook, servers: Pick<Servers, 'own' | 'leader' | 'list'>): boolean {
   const { own, leader } = servers
-  // A leader of an earlier release does not list its hooks, and cannot be asked for the problems.
-  if (leader && leader.hooks === undefined) return false
-  const able = servers.list().value.filter(each => each.hooks?.includes(hook))
+  const able = servers.list().value.filter(each => each.hooks.includes(hook))
   return (able.find(each => each.id === leader?.id) ?? able[0])?.id === own.id
 }

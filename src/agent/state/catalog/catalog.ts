@@ -18,7 +18,6 @@ import { meshTarget } from './tables/instances-table.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables/tables.ts'
 import { virtualAddressTag, VirtualIps, withVirtualAddress } from './virtual-ips.ts'
-import { refuseMisreadService } from './entries/newer-fields.ts'
 
 /** The decoded body of PUT /v1/catalog/register. */
 export interface RegisterRequest {
@@ -74,10 +73,8 @@ export class Catalog {
   readonly #virtualIps: VirtualIps
   readonly #reserving = new KeyedMutex()
   readonly #imports: Imports
-  readonly #olderServers: ((format: number) => string[]) | undefined
 
-  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: (format: number) => string[] }) {
-    this.#olderServers = options.olderServers
+  constructor(options: { store: Store; tables: Tables; datacenter: string }) {
     this.#store = options.store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
@@ -86,7 +83,6 @@ export class Catalog {
   }
 
   async register(request: RegisterRequest): Promise<void> {
-    refuseMisreadService(request.service, this.#olderServers)
     const registration = checkRegistration(request, this.#datacenter)
     await commit(this.#store, this.#tables, () => this.#propose(registration, new Map()))
   }
@@ -106,7 +102,6 @@ export class Catalog {
    * conditions.
    */
   async change({ register = [], deregister = [], ops = [], compare = [] }: CatalogChange): Promise<void> {
-    for (const each of register) refuseMisreadService(each.service, this.#olderServers)
     const registrations = register.map(each => checkRegistration(each, this.#datacenter))
     try {
       await commit(this.#store, this.#tables, () => {

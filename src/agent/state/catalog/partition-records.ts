@@ -18,8 +18,6 @@ export interface PartitionRecordsOptions {
   tables: Tables
   /** Records that every new partition starts with, keyed without the partition's prefix. They do not count as its contents. */
   firstRecords: readonly Op[]
-  /** Names of the servers whose release does not support partitions. */
-  olderServers: () => string[]
   clock: Clock
 }
 
@@ -62,12 +60,10 @@ export class PartitionRecords {
   }
 
   async create(name: string, description: string): Promise<Partition> {
-    const { store, tables, firstRecords, olderServers } = this.#options
+    const { store, tables, firstRecords } = this.#options
     const problem = partitionNameProblem(name)
     if (problem !== undefined) throw new MeshError('bad-request', problem)
     checkDescription(description)
-    const older = olderServers()
-    if (older.length > 0) throw new MeshError('conflict', `these servers do not support partitions: ${older.join(', ')}; update them first`)
     await commit(store, tables, (): Proposal<void> => {
       const current = this.read(name).value
       if (current?.deletedAt) throw beingDeleted(name)

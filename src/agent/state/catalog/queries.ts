@@ -21,7 +21,6 @@ import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import { names } from '../../../mesh/snapshot/snapshot.ts'
 import { asExported } from './partition-exports.ts'
 import { type GroupMember, membersOfGroup, silentLast } from '../../../mesh/config/sameness-group.ts'
-import { groupsFormat } from './open-store.ts'
 import type { Reading } from './tables/topics.ts'
 import { readTogether } from './tables/read-set.ts'
 
@@ -65,12 +64,10 @@ export class Queries {
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
-  readonly #olderServers: ((format: number) => string[]) | undefined
   /** Cached lookup by name, with the index of the queries from which it was built. */
   #names: (Names & { index: number }) | undefined
 
-  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: (format: number) => string[] }) {
-    this.#olderServers = options.olderServers
+  constructor(options: { store: Store; tables: Tables; datacenter: string }) {
     this.#store = options.store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
@@ -167,7 +164,7 @@ export class Queries {
     return placed([], service.peer, Math.max(0, places.length - 1))
   }
 
-  /** A missing group has no result, so that a client agent caches none: it may move to an older server, which refuses such a name. */
+  /** A missing group has no result, so that a client agent caches none. */
   #queryFor({ group, service, tag, onlyPassing }: GroupLookup): PreparedQuery | undefined {
     if (!this.#tables.configEntry('sameness-group', group).value) return undefined
     return PreparedQuery.parse({ service: { service, samenessGroup: group, tags: tag === '' ? null : [tag], onlyPassing } })
@@ -234,8 +231,6 @@ export class Queries {
 
   #checkGroup({ service: { samenessGroup: name, partition }, template }: PreparedQuery): Compare[] {
     if (name === '') return []
-    const older = this.#olderServers?.(groupsFormat) ?? []
-    if (older.length > 0) throw refuse(`the servers ${older.join(', ')} would misread sameness groups; update them first`)
     if (otherPartition(partition, this.#tables.partitionName))
       throw refuse(`SamenessGroup cannot name a group of another partition; create the query in the partition ${partition}`)
     // A template may derive the group from the requested name.

@@ -108,15 +108,15 @@ export class SharedFormat extends StoreLayer {
     return super.close()
   }
 
-  /** Makes every server write the latest format from now on. Call it only when all of them can read that format, and then call `convert`. */
-  async raise(): Promise<void> {
+  /** Makes every server write the format `to` from now on. Call it only when all of them can read that format, and then call `convert`. */
+  async raise(to = this.latest): Promise<void> {
     const { migrations, logger } = this.#options
     const { format } = this.#stored
-    if (format >= this.latest) return
-    const steps = stepsFrom(format, migrations)
+    if (format >= to) return
+    const steps = stepsFrom(format, migrations).filter(step => step.format <= to)
     const adds = steps.flatMap(step => step.adds ?? []).map((each): Op => ({ op: 'put', ...each }))
-    await this.#write({ format: this.latest, from: this.#stored.from }, adds)
-    logger.info({ from: format, to: this.latest, changes: steps.map(step => step.about) }, 'all servers read the new format of stored data')
+    await this.#write({ format: to, from: this.#stored.from }, adds)
+    logger.info({ from: format, to, changes: steps.map(step => step.about) }, 'all servers read the new format of stored data')
   }
 
   /**

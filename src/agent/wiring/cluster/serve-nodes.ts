@@ -191,12 +191,6 @@ function servePartition(
       const reply = await records.apply(set, from)
       for (const { service } of set.services)
         if (reply.denied?.includes(service.id)) traffic.refusals.noteRegistration(set.node.node, service)
-      // Agents before format 8 do not collect their changes, which would otherwise stay forever.
-      await collectPending(
-        from.name,
-        set.services.map(each => each.service.id),
-        parts,
-      )
       return asJson(reply)
     },
     [nodeApi.pending]: async (body, from) => {

@@ -31,7 +31,7 @@ import { MemberTable } from '../../mesh/members/members.ts'
 import { awaitOwnPlace } from '../../nodes/servers/duplicate-servers.ts'
 import { ProxySightings, SightingsTable } from '../../nodes/agentless/proxy-sightings.ts'
 import { Autopilot, AutopilotTable } from '../../nodes/servers/autopilot.ts'
-import { FormatChange } from '../../nodes/servers/format-change.ts'
+import { FormatChange, refuseOldServers } from '../../nodes/servers/format-change.ts'
 import { ElectionTable, ServerTable, type ServerRecord } from '../../nodes/servers/server-table.ts'
 import { Presence } from '../../nodes/servers/presence.ts'
 import { Servers } from '../../nodes/servers/servers.ts'
@@ -108,7 +108,10 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     createIndex: 0,
     modifyIndex: 0,
   }
-  if (!isAlone) await awaitOwnPlace(serverTable, own, clock)
+  if (sharedStore) {
+    await awaitOwnPlace(serverTable, own, clock)
+    await refuseOldServers(serverTable, own, sharedStore.format)
+  }
   const elected = closing.keep(
     new LeaderElection({ store, key: keys.leader(), server: isAlone ? config.nodeName : own.id, isAlone, clock, logger }),
   )
@@ -136,7 +139,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
     },
     shared,
     recordsOf: (ofPartition: Tables) => privateTables.get(ofPartition)!,
-    ...openWriters(config, { store, leaderStore, servers, tables, shared, clock, logger }, closing),
+    ...openWriters(config, { store, leaderStore, tables, shared, clock, logger }, closing),
   }
 }
 
@@ -145,7 +148,6 @@ export interface WriterOptions {
   leaderStore: Store
   tables: Tables
   shared: ProxySightings | undefined
-  servers: Pick<Servers, 'olderThan'>
   clock: Clock
   logger: Logger
 }
@@ -153,8 +155,7 @@ export interface WriterOptions {
 /** Creates the components that write to the store of one partition. */
 export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, options: WriterOptions, closing: Closing) {
   const { store, leaderStore, tables, shared, clock, logger } = options
-  const olderServers = (format: number) => options.servers.olderThan(format)
-  const catalog = new Catalog({ store, tables, datacenter, olderServers })
+  const catalog = new Catalog({ store, tables, datacenter })
   const lost = new LostProxies(store)
   return {
     catalog,
@@ -166,11 +167,11 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     portOwners: new PortOwners(store, tables),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),
-    configEntries: new ConfigEntries({ store, tables, datacenter, olderServers }),
+    configEntries: new ConfigEntries({ store, tables, datacenter }),
     kv: new KvStore({ store, tables }),
     sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs })),
     transactions: new Transactions({ store, tables, datacenter }),
-    queries: new Queries({ store, tables, datacenter, olderServers }),
+    queries: new Queries({ store, tables, datacenter }),
   }
 }
 

@@ -52,7 +52,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const within = (engine: Store) => new PartitionStore(engine, partition, () => tables.existsSince)
   const [store, leaderStore] = [within(cluster.store), within(cluster.leaderStore)]
   const { records, members } = cluster.recordsOf(tables)
-  const writers = openWriters(config, { store, leaderStore, tables, shared, servers, clock, logger }, closing)
+  const writers = openWriters(config, { store, leaderStore, tables, shared, clock, logger }, closing)
   const { catalog } = writers
 
   const forAcl = { store, leaderStore, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }

@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { UserError } from '../../../lib/user-error.ts'
 import { formPostAt } from '../../../mesh/match/allowed-origin.ts'
-import { type ImportTarget, readImportTargets } from '../../../mesh/sharing/import-items.ts'
+import { readImportTargets } from '../../../mesh/sharing/import-items.ts'
 import { agentCommand, commaSeparated, withFormat, type AgentCall } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { KnownNames, printNotes } from '../../known-names.ts'

@@ -83,9 +83,6 @@ void t.test('a CA with pathlen:0 does not cross-sign: its successor is staged', 
   await ca.setConfiguration({ Config: ca.configuration().config, ForceWithoutCrossSigning: true })
   t.ok(verifies(dir, second!.cert, await chain(), '-partial_chain'), 'forcing activates it')
   t.equal(certificatesOf(await chain()).length, 1, 'without a cross-certificate')
-
-  const older = await open({ olderServers: () => ['old-1'] })
-  await t.rejects(older.setConfiguration({ Config: {} }), { message: /upgrade the servers old-1 first/ })
 })
 
 void t.test('an issuer from files signs, and is renewed without a change of the trust bundle', { skip }, async t => {

@@ -1,6 +1,5 @@
 // The warnings and reports of sharing that the model test does not reach: texts, spellings, ACLs, limits, and other kinds of entries.
 import t, { type Test } from 'tap'
-import { ConfigEntries } from '../../../../src/agent/state/catalog/entries/config-entries.ts'
 import { calls, modelScene } from './model-scene.ts'
 import { changeView } from '../../../../src/agent/state/catalog/entries/change-view.ts'
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../../src/agent/mesh/sharing/effects.ts'
@@ -86,13 +85,6 @@ t.test('a revocation holds in audit mode, also after a client has written the en
   await share('*', '*@east')
   await write('service-intentions', 'api', audited)
   t.has(row('api', 'web'), { State: 'audited', Access: 'all' }, 'a denial is listed as open')
-  const withOlder = new ConfigEntries({
-    store: world.store,
-    tables: world.tables,
-    datacenter: 'dc1',
-    olderServers: format => (format > 6 ? ['old'] : []),
-  })
-  await t.rejects(unshare('api', 'web@east', withOlder), /servers old .*remove isthmus-audit/, 'an earlier server would only audit it')
   t.strictSame((await unshare('api', 'web@east')).unmatched, [], 'marking the denial counts as a revocation')
   await write('service-intentions', 'api', audited)
   t.equal(passes('web@east api GET /v1/x'), false, 'the caller is refused')

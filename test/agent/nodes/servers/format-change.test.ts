@@ -1,10 +1,11 @@
 /** A rolling upgrade to a made-up next format of stored data: servers of both builds read and write them, and the data change when all can read the new one. */
 import { buffer } from 'node:stream/consumers'
 import t from 'tap'
-import { checksumFormat, migrations } from '../../../../src/agent/state/catalog/open-store.ts'
+import { migrations } from '../../../../src/agent/state/catalog/open-store.ts'
 import { latestFormat, type Migration, type StoredValue } from '../../../../src/agent/state/store/migration.ts'
 import type { Store } from '../../../../src/agent/state/store/store.ts'
 import { verified } from '../../../../src/lib/text/checked-json.ts'
+import { previousRelease } from '../../../../src/lib/version.ts'
 import { FakeClock, passTime } from '../../../support/fake-clock.ts'
 import { severalServers } from '../../../support/scenes/several-servers.ts'
 import { eventually } from '../../../support/until.ts'
@@ -24,6 +25,7 @@ function renamed({ value }: StoredValue, from: string, to: string): Uint8Array {
   return text.includes(`"${from}"`) ? Buffer.from(text.replace(`"${from}"`, `"${to}"`)) : value
 }
 
+const upTo = (last: number) => migrations.filter(step => step.format <= last)
 const write = (store: Store, key: string, value: string) => store.txn({ ops: [{ op: 'put', key, value: Buffer.from(value) }] })
 const read = async (store: Store, key: string) =>
   Buffer.from((await store.get(key))!.value)
@@ -93,24 +95,32 @@ t.test('a backup takes the steps of its data, and one of a newer format is refus
   await t.rejects(old.parts.backup.restore([after]), { code: 'invalid', message: `its data have format ${format}` })
 })
 
-t.test('shared records get checksums once every server reads them', async t => {
+t.test('a server starts only beside the previous release, and locks out older ones at once', async t => {
+  const cluster = await severalServers()
+  t.teardown(() => cluster.close())
+  const old = await cluster.start('one', upTo(previousRelease.protocol - 1))
+  await t.rejects(cluster.start('two'), { message: 'The server one runs a release before 0.5.0. Upgrade it.' })
+  await old.closing.close()
+  await cluster.start('two')
+  await t.rejects(cluster.start('one', upTo(previousRelease.protocol - 1)), { message: /install the version that the other servers have/ })
+  await t.resolves(cluster.start('one', upTo(previousRelease.protocol)), 'the previous release may still return')
+})
+
+t.test('shared records without checksums get them', async t => {
   const clock = new FakeClock()
   const cluster = await severalServers({ clock })
   t.teardown(() => cluster.close())
-  const old = await cluster.start(
-    'one',
-    migrations.filter(step => step.format < checksumFormat),
-  )
+  const old = await cluster.start('one', upTo(5))
+  const [rule, key] = ['config/service-defaults/api', 'kv/a']
+  await write(old.store, rule, '{"kind":"service-defaults","name":"api"}')
+  const { revision } = await write(old.store, key, '{"value":"","flags":1}')
+  await old.closing.close()
   const updated = await cluster.start('two')
   const hasChecksum = async (key: string) => {
     const { value } = (await updated.view.get(key))!
     return verified(value, key)!.length < value.length
   }
-  const [rule, key] = ['config/service-defaults/api', 'kv/a']
-  await write(updated.store, rule, '{"kind":"service-defaults","name":"api"}')
-  const { revision } = await write(updated.store, key, '{"value":"","flags":1}')
-  t.notOk(await hasChecksum(rule), 'not while an older server lives')
-  await old.closing.close()
+  t.notOk(await hasChecksum(rule), 'a stored rule has none')
   await eventually(async () => {
     await passTime(clock, updated.view, 10_000)
     return (await read(updated.view, 'cluster/format')).includes(`"from":${format - 1}`)

@@ -4,7 +4,6 @@ import t from 'tap'
 import { type OpenRecord, withRecord } from '../../../../src/agent/operations/apply/applied-record.ts'
 import type { OwnApi } from '../../../../src/agent/operations/apply/own-api.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
-import { Applied, type AppliedEntry } from '../../../../src/mesh/apply/applied-files.ts'
 
 t.jobs = 4
 
@@ -49,12 +48,4 @@ void t.test('a run keeps its lease during a slow step', async t => {
   })
   await waiting
   t.same(order, ['first', 'second'])
-})
-
-void t.test('a run of an earlier release keeps its lease without a heartbeat', async t => {
-  const api = recordsApi({ node: 'first', index: 1, applied: Applied.parse({ leaseEndMs: Date.now() + 59_000 }) })
-  await t.rejects(
-    run(api, 'second', async () => {}, AbortSignal.timeout(11_000)),
-    { code: 'conflict' },
-  )
 })

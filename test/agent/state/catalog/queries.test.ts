@@ -120,19 +120,15 @@ t.test('a query that finds nobody tries its targets in their order; a datacenter
   t.equal(queries.answer('nobody'), undefined)
 })
 
-t.test('a query with a sameness group is refused unless every server can execute it', async t => {
+t.test('a query with a sameness group needs that group, and keeps it alive', async t => {
   const made = await scene(t)
-  const older: string[] = []
-  const queries = new Queries({ ...made, datacenter: 'dc1', olderServers: () => older })
+  const queries = new Queries({ ...made, datacenter: 'dc1' })
   const create = (more: object = {}) => queries.create(query('q', { samenessGroup: 'g', ...more }))
   await t.rejects(create(), /there is no sameness-group "g"/, 'the group must exist')
   await made.configEntries.write(SamenessGroup.parse({ kind: 'sameness-group', name: 'g' }))
   await t.rejects(create({ failover: { targets: [{ peer: 'east' }] } }), /cannot be set with Failover/)
   await t.rejects(create({ peer: 'east' }), /cannot be set with Failover or Peer/)
   await t.rejects(create({ partition: 'other' }), /create the query in the partition other/)
-  older.push('b')
-  await t.rejects(create(), /the servers b would misread sameness groups/)
-  older.pop()
   await create()
   t.match(queries.execute(queries.resolve('q')!), { failovers: 0, nodes: { length: 0 } }, 'an empty group has no instances')
   await t.rejects(made.configEntries.delete('sameness-group', 'g'), /the prepared query q/, 'the query keeps the group alive')

@@ -1,6 +1,5 @@
 // A partition from its creation to its deletion: over restarts, backups and several servers.
 import t from 'tap'
-import { migrations } from '../../../../src/agent/state/catalog/open-store.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import { severalServers } from '../../../support/scenes/several-servers.ts'
 import { eventually } from '../../../support/until.ts'
@@ -117,15 +116,4 @@ t.test('several servers', async t => {
   await eventually(async () => (await must(atOther('session/list'))).length === 0)
   await must(client(other.url, root)('DELETE partition/team-a?force'))
   await eventually(() => !other.parts.tables.hasPartitions)
-})
-
-t.test('no partition is created while a server knows none', async t => {
-  const servers = await severalServers()
-  t.teardown(() => servers.close())
-  await servers.start('old', migrations.slice(0, 1))
-  const { url } = await servers.start('new')
-  t.match(await client(url, '')('PUT partition', { Name: 'a' }), {
-    status: 409,
-    text: 'these servers do not support partitions: old; update them first',
-  })
 })

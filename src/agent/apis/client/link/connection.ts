@@ -15,6 +15,7 @@ import { readLimited } from '../../../../lib/net/read-limited.ts'
 import type { Logger } from '../../../../lib/log.ts'
 import { readAhead } from '../../../state/lib/read-ahead.ts'
 import { Tunnel } from '../../../state/lib/tunnel.ts'
+import { protocol } from '../../../../lib/version.ts'
 import { agentProcess, type Generations, Greeting, nodeApi, translateWanHeader } from '../../../../wire/cluster/node-link.ts'
 import { dial, firstHeadStartMs, serversOf, type ServerAddress } from './dial.ts'
 import { LinkPings, pingEveryMs } from './pings.ts'
@@ -410,15 +411,8 @@ class ReplacedServer extends MeshError {
  */
 export async function greet(session: ClientHttp2Session, seen: number, clock: Clock): Promise<Greeting> {
   const stream = session.request({ [constants.HTTP2_HEADER_METHOD]: 'POST', [constants.HTTP2_HEADER_PATH]: nodeApi.hello })
-  const hello: Generations = { generation: seen, readsRefusal: true, nowMs: clock.nowMs() }
-  const greeting = await answerOf(stream, Buffer.from(JSON.stringify(hello))).then(
-    answer => Greeting.parse(JSON.parse(answer.toString('utf8'))),
-    (error: unknown) => {
-      // A server of an earlier release does not implement the greeting. Treat it as generation 0.
-      if (error instanceof MeshError && error.code !== 'unavailable' && error.code !== 'internal') return { generation: 0 }
-      throw error
-    },
-  )
+  const hello: Generations = { generation: seen, readsRefusal: true, nowMs: clock.nowMs(), protocol }
+  const greeting = Greeting.parse(JSON.parse((await answerOf(stream, Buffer.from(JSON.stringify(hello)))).toString('utf8')))
   if (greeting.generation < seen) throw new ReplacedServer(greeting.generation, seen)
   return greeting
 }

@@ -54,7 +54,7 @@ export interface MembershipOptions {
   signal?: AbortSignal
 }
 
-/** Certificates with a longer lifetime are renewed as if they had this one, because servers of earlier releases do not announce new roots. */
+/** Certificates with a longer lifetime are renewed as if they had this one, so that a host which goes offline has most of that lifetime left. */
 const longestLifeMs = 72 * 3_600_000
 /** Spreads the renewals of all hosts after a change of the roots. */
 const rootChangeJitterMs = 2000

@@ -86,7 +86,7 @@ export class Reporter {
       const answer = await this.#options.link.call(nodeApi.epoch, Buffer.from('{}'))
       this.#leastEpoch = NodeSet.pick({ epoch: true }).parse(JSON.parse(answer.toString('utf8'))).epoch + 1
     } catch {
-      // The server is of an earlier release, or refuses this process as a duplicate.
+      // The server refuses this process as a duplicate.
     }
   }
 
@@ -128,14 +128,10 @@ export class Reporter {
     const before = JSON.stringify(this.#refused)
     this.#refused = refused
     if (JSON.stringify(refused) === before || Object.keys(refused).length === 0) return
-    // An earlier server sends no `denied`, so its reasons are read instead.
-    const lacksToken = denied
-      ? denied.length > 0
-      : Object.values(refused).some(reason => /^(?:Permission denied|ACL not found)/.test(reason))
     this.#options.logger.warn(
       {
         refused,
-        ...(lacksToken && {
+        ...(denied.length > 0 && {
           next: 'register the service again with a token that has permission; for configuration files, set acl.tokens.config_file_service_registration, or token in the definition',
         }),
       },

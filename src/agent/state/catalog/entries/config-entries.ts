@@ -18,7 +18,6 @@ import { hostConflict } from '../../../../mesh/authorization/imports.ts'
 import { isHttpLike, protocolOf } from '../../../../mesh/config/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
-import { importsFormat } from '../open-store.ts'
 import { storeLimits, type Compare, type CompareRange, type Op, type Store } from '../../store/store.ts'
 import type { Alongside } from '../pending-changes.ts'
 import { beginsChain, demandValidChains, concernsChains } from './chains.ts'
@@ -32,7 +31,6 @@ import { VirtualIps } from '../virtual-ips.ts'
 import { currentActor } from '../../lib/actor.ts'
 import { historyWrites } from '../history-writes.ts'
 import { historyEvents } from './history-events.ts'
-import { newerFieldProblem } from './newer-fields.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
 import { sourcesFrom } from '../../../../mesh/authorization/effective-access.ts'
 import { withStoredTerms } from '../../../../mesh/sharing/share-state.ts'
@@ -86,14 +84,11 @@ export class ConfigEntries {
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
-  /** Names of the servers that cannot read this data format. */
-  readonly #olderServers: ((format: number) => string[]) | undefined
   readonly #virtualIps: VirtualIps
   /** Writes that are validated against many other entries run one after another. */
   readonly #locks = new KeyedMutex()
 
-  constructor(options: { store: Store; tables: Tables; datacenter: string; olderServers?: (format: number) => string[] }) {
-    this.#olderServers = options.olderServers
+  constructor(options: { store: Store; tables: Tables; datacenter: string }) {
     this.#store = options.store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
@@ -114,7 +109,6 @@ export class ConfigEntries {
       // Writing an identical entry succeeds, whatever revision is given.
       if (isSameRecord(current, next)) return { result: true }
       if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
-      this.#refuseIfMisread(next)
       const compare = this.#checkTogether(next.kind, name, next)
       refuseUnenforced(next, this.#tables)
       if (next.kind === 'sameness-group') {
@@ -232,11 +226,6 @@ export class ConfigEntries {
     })
   }
 
-  /** The servers of an earlier release, which ignore imports and suspensions. */
-  get unawareServers(): string[] {
-    return this.#olderServers?.(importsFormat) ?? []
-  }
-
   /** Ends a suspension, so that Kubernetes resources may export services to the peer again. */
   async resume(suspension: Suspension): Promise<void> {
     await this.changeClaimed(view =>
@@ -317,7 +306,6 @@ export class ConfigEntries {
     // The whole entry decides about a problem: the reduced one may be empty, and has its items at other positions.
     const problem = checkConfigEntry(changed, partitionName) && checkConfigEntry(normal, partitionName)
     if (problem !== undefined) throw new MeshError('invalid', problem)
-    this.#refuseIfMisread(keepRestrictions(undefined, changed))
     return storedForm(normal)
   }
 
@@ -479,11 +467,6 @@ export class ConfigEntries {
       unchanged(keys.configEntry('service-defaults', next.name), this.#tables.configEntry('service-defaults', next.name).value),
       unchanged(keys.configEntry('proxy-defaults', 'global'), this.#tables.configEntry('proxy-defaults', 'global').value),
     ]
-  }
-
-  #refuseIfMisread(entry: ConfigEntry): void {
-    const problem = this.#olderServers && newerFieldProblem(entry, this.#olderServers)
-    if (problem !== undefined) throw new MeshError('invalid', problem)
   }
 
   #refuseInUse(provider: string): void {

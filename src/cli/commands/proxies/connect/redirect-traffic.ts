@@ -57,7 +57,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     "Redirect an app's connections to its transparent sidecar",
     context,
     async ({ flags, client }) => {
-      const redirection = flags.undo ? undefined : await redirectionOf(flags, client, context)
+      const redirection = flags.undo ? undefined : await redirectionOf(flags, client)
       const rules = redirection ? redirectRules(redirection) : undoRules(flags.appUid)
       if (flags.print) return void context.stdout.write(rules)
       if (redirection === undefined) return say(context, undo(rules, flags, context))
@@ -108,7 +108,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     .option('--undo', 'remove the rules of the network namespace, or those of --app-uid')
 }
 
-async function redirectionOf(flags: Flags, client: AgentClient, context: CliContext): Promise<Redirection> {
+async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirection> {
   const { appUid, proxyUid, proxyId, consulDnsIp, consulDnsPort } = flags
   if (appUid === undefined && flags.service !== undefined) throw new UserError('--service needs --app-uid USER, the user that runs the app')
   if (appUid === undefined && proxyUid === undefined) throw new UserError(`-proxy-uid is required; ${onHost}`)

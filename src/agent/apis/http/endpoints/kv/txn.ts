@@ -17,7 +17,6 @@ import { json } from '../../reply.ts'
 import { decodeBody, refusePeer } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
-import { refuseMisreadService } from '../../../../state/catalog/entries/newer-fields.ts'
 
 const KvOp = z.object({
   verb: z.string().default(''),
@@ -94,7 +93,6 @@ async function run(call: Call, operations: readonly Operation[]): Promise<Transa
 function admittedOperation(call: Call, operation: Operation): Operation {
   if (operation.verb !== 'set' && operation.verb !== 'cas') return operation
   if (operation.kind === 'check') demandCheckRoom(call, operation.check.node ?? '', operation.check)
-  if (operation.kind === 'service') refuseMisreadService(operation.service, format => call.agent.servers.olderThan(format))
   return operation.kind === 'service' ? { ...operation, service: admitted(call, operation.node, operation.service) } : operation
 }
 

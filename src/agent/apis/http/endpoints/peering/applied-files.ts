@@ -103,7 +103,7 @@ async function deleteDenial(call: Call) {
   const { service, caller, dryRun } = bodyOf(call, DenialRemoval)
   call.caller.demandAll(writePermissions({ kind: 'service-intentions', name: service }))
   await removeDenial({ service, caller: callerOf(caller), isDryRun: dryRun }, call.agent.configEntries)
-  return json({ Diff: [], Warnings: [] } satisfies ShareResult)
+  return json({ Diff: [], Changes: [], Warnings: [] } satisfies ShareResult)
 }
 
 const writing = { needs: permission('mesh', 'write'), body: 'bytes', isBlocked: blockedWith('/v1/config') } as const

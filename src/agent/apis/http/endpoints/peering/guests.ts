@@ -81,8 +81,6 @@ async function put(call: Call) {
   const { agent, unfiltered: tables } = call
   const name = call.params['name']!.toLowerCase()
   const guest = decodeBody(call.body, Guest, texts)
-  const older = agent.configEntries.unawareServers
-  if (older.length > 0) throw badRequest(`the servers ${older.join(', ')} do not know guests; update them first`)
   const current = tables.peering(name).value
   // Refuse to edit a guest that Kubernetes manages: its Guest resource would undo the change, even a revocation.
   if (current?.guest && current.meta?.[sourceMeta])

@@ -26,7 +26,6 @@ import { permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
-import { revocationsFormat, appsFormat } from '../../../../state/catalog/open-store.ts'
 import { sharingSource } from '../../access/sharing.ts'
 import { shareRows } from '../../../../mesh/sharing/share-rows.ts'
 import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
@@ -46,11 +45,6 @@ async function invite(call: Call) {
     )
   }
   if (ttlMs < 1000 || ttlMs > maxTtlMs) throw badRequest('an invitation lasts between 1s and 365d')
-  const older = call.agent.servers.olderThan(newKeys ? appsFormat : revocationsFormat)
-  if (older.length > 0)
-    throw badRequest(
-      `the servers ${older.join(', ')} would not ${newKeys ? 'refuse the former keys' : 'let an invitation expire'}; update them first`,
-    )
   const gateways = call.unfiltered.gateways().value
   if (gateways.length === 0 && isHostOfUp(call.agent.config.nodeMeta) && call.unfiltered.partitionName === defaultPartition)
     throw new MeshError('unavailable', 'the gateway of this host is starting or stopped. Try again in a moment, or run: isthmus up')

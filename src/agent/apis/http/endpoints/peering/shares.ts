@@ -109,7 +109,6 @@ async function remove(call: Call) {
     isDryRun: dryRun,
   }
   if (services.length + request.callers.length === 0) throw badRequest('name a service, a caller or a peer')
-  const { configEntries } = call.agent
   const apps = () => appRows(sharingView(sharingSource(call)), viewerOf(call))
   const sharedApps = new Set(apps().flatMap(each => (each.IsShared ? each.Name : [])))
   const revoked = await unshareServices(request, sharingParts(call), permitOf(call))
@@ -120,9 +119,6 @@ async function remove(call: Call) {
     Unmatched: revoked.unmatched,
   }
   if (!dryRun) addWarnings(result, ...suspensions.map(each => advised`${suspensionText(each)}; ${resumeAdvice(each)}`))
-  const unaware = suspensions.length > 0 ? configEntries.unawareServers : []
-  if (unaware.length > 0)
-    result.Warnings.push(`the servers ${unaware.join(', ')} ignore this suspension while they lead: update them, or delete the resources`)
   if (dryRun) return json(result)
   const unshared = apps().filter(each => !each.IsShared && (sharedApps.has(each.Name) || services.includes(each.Name)))
   if (unshared.length > 0) result.UnsharedApps = unshared.map(({ Name, Node }) => ({ Name, Node }))

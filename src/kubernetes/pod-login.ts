@@ -69,12 +69,8 @@ export class PodLogin implements Authenticator {
   }
 }
 
-/** Returns the pod of an ACL token, from the `meta` that `identify` returned. An earlier release stores that only in the description. */
-export function podOfToken({ loginMeta, description }: AclToken): { namespace: string; name: string; uid: string } {
-  if (loginMeta) {
-    const [namespace = '', name = ''] = loginMeta['pod']?.split('/') ?? []
-    return { namespace, name, uid: loginMeta['uid'] ?? '' }
-  }
-  const [, namespace = '', name = '', uid = ''] = /\{"pod":"([^/"]+)\/([^"]+)","uid":"([^"]+)"\}/.exec(description) ?? []
-  return { namespace, name, uid }
+/** Returns the pod of an ACL token, from the `meta` that `identify` returned. */
+export function podOfToken({ loginMeta = {} }: AclToken): { namespace: string; name: string; uid: string } {
+  const [namespace = '', name = ''] = loginMeta['pod']?.split('/') ?? []
+  return { namespace, name, uid: loginMeta['uid'] ?? '' }
 }

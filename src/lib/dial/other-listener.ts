@@ -4,11 +4,6 @@ export function otherListenerNote(at: string): string {
   return `the port is open only on ${at}`
 }
 
-/** Extracts the address from the note. Use this only for an earlier release, which reports no field with it. */
-export function earlierOtherListener(text: string): string | undefined {
-  return /the port is open only on ([\d.]+:\d+|\[[\da-f:]+\]:\d+)/.exec(text)?.[1]
-}
-
 export function otherListenerAdvice(at: string): string {
   const address = at.replace(/^\[|\]?:\d+$/g, '')
   const flag =

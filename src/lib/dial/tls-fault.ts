@@ -62,14 +62,6 @@ export function clientCertificateFault(why: string): TlsFault {
   return { kind: 'client-certificate', text: `${leads.clientCertificate}: ${why}.` }
 }
 
-/** Reads a fault that an earlier release has reported only as text. The oldest ones report only the error code. */
-export function earlierTlsFault(found: string): TlsFault | undefined {
-  const text = /^\w*(?:CERT|SIGNATURE)\w*$/.test(found) ? `${leads.certificate} (${found}).` : found
-  if (text.startsWith(leads.clientCertificate)) return { kind: 'client-certificate', text }
-  if (text.startsWith(leads.handshake)) return { kind: 'handshake', text }
-  return text.startsWith(leads.certificate) ? { kind: certificateKind(text), text } : undefined
-}
-
 /** Resolves with the fault if the server sends an alert. With TLS 1.3, it refuses a client only after the client has finished its handshake. */
 export function lateFault(socket: Socket): Promise<TlsFault | undefined> {
   return new Promise(resolve => {

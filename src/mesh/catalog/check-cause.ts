@@ -1,6 +1,5 @@
 /** The causes of failing health checks that programs act on. Consul's API has no such field, so it is only stored and sent between agents. */
-import { earlierOtherListener } from '../../lib/dial/other-listener.ts'
-import { earlierTlsFault, type TlsFault } from '../../lib/dial/tls-fault.ts'
+import type { TlsFault } from '../../lib/dial/tls-fault.ts'
 import type { CheckCause, HealthCheck } from './check.ts'
 
 export type KnownCause =
@@ -19,17 +18,6 @@ export function tlsFaultOf({ kind, detail = '' }: CheckCause): TlsFault | undefi
   return kind.startsWith('tls-') ? { kind: kind.slice('tls-'.length) as TlsFault['kind'], text: detail } : undefined
 }
 
-const earlierOutputs = new Map<string, KnownCause>([
-  ['The pod is not ready', { kind: 'pod-not-ready' }],
-  ['The pod is terminating, and still serves', { kind: 'pod-serving' }],
-  ['The proxy has closed its connection', { kind: 'proxy-left' }],
-])
-
-/** An earlier release neither sends nor stores a cause, so its output is read instead. */
-export function causeOf({ cause, output }: Pick<HealthCheck, 'cause' | 'output'>): KnownCause | undefined {
-  if (cause) return cause as KnownCause
-  const address = earlierOtherListener(output)
-  if (address) return { kind: 'other-listener', detail: address }
-  const fault = earlierTlsFault(/^TLS connect \S+ (.+)$/.exec(output)?.[1] ?? '')
-  return fault ? tlsCause(fault) : earlierOutputs.get(output)
+export function causeOf({ cause }: Pick<HealthCheck, 'cause'>): KnownCause | undefined {
+  return cause as KnownCause | undefined
 }

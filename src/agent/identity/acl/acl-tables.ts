@@ -9,6 +9,7 @@ import type { DefaultPolicy } from '../../../mesh/acl/compile-rules.ts'
 import { aclModes, type AclMode } from '../../../mesh/acl/settings.ts'
 import { RecordTable } from '../../state/catalog/tables/record-table.ts'
 import type { Change } from '../../state/catalog/records.ts'
+import { migrateToken } from '../../state/catalog/text-migration.ts'
 import type { PrivateTable } from '../../state/catalog/tables/tables.ts'
 import type { Topics } from '../../state/catalog/tables/topics.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
@@ -178,7 +179,7 @@ export class AclTables {
     // A restore may give the secret to another token before it deletes this one.
     const digest = before?.secretId && this.#digest(before.secretId)
     if (digest && this.#bySecret.get(digest) === before.accessorId) this.#forget(digest)
-    this.tokens.apply(change)
+    this.tokens.apply(change.value === undefined ? change : { ...change, value: migrateToken(change.value as AclToken) })
     const after = this.tokens.get(change.path[0]!).value
     this.expiries.delete(change.path[0]!)
     this.expired.delete(change.path[0]!)

@@ -12,7 +12,6 @@ import type { Logger } from '../../../lib/log.ts'
 import { whenDue } from '../../../lib/time/validity.ts'
 import { anonymousAccessorId } from '../../../mesh/acl/authorizer.ts'
 import { reservedIds } from '../../../mesh/acl/builtin-policies.ts'
-import { updatedDescription, joinedHostOf } from '../../../mesh/acl/enrolled-tokens.ts'
 import { isReservedId, isUuid } from '../../../mesh/acl/names.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import { actingAs } from '../../state/lib/actor.ts'
@@ -172,13 +171,10 @@ export class Tokens {
       if (request.secretId !== '' && request.secretId !== current.secretId) throw invalid("Changing a token's SecretID is not permitted")
       if (request.local !== current.local) throw invalid(`Cannot toggle local mode of ${accessorId}`)
       if (request.authMethod && request.authMethod !== current.authMethod) throw invalid(`Cannot change AuthMethod of ${accessorId}`)
-      const host = joinedHostOf(current)
-      if (host && request.description !== current.description)
-        throw invalid(advised`Cannot change the description of ${accessorId}, because "${isthmus`evict ${host}`}" finds the token by it`)
       const { expirationTime } = request
       const sameEnd = !expirationTime || Date.parse(expirationTime) === Date.parse(current.expirationTime ?? '')
       if (request.expirationTtlMs || !sameEnd) throw invalid(`Cannot change expiration time of ${accessorId}`)
-      return { ...current, ...this.#content(request), description: updatedDescription(current, request.description) }
+      return { ...current, ...this.#content(request), description: request.description }
     })
   }
 

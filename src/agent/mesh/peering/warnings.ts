@@ -8,21 +8,18 @@ import type { SessionStatus, Status } from './session-state.ts'
 
 type StreamError = Omit<Status, 'code'>
 
-/** Classifies the peer's refusal of a stream. Consul and earlier releases send no `refusal`, so only their fixed texts tell. */
+/** Classifies the peer's refusal of a stream. Consul sends no `refusal`, so only its fixed texts tell. */
 export function streamRefusal({ refusal, message }: StreamError): StreamRefusal | undefined {
   if (refusal) return refusal
   if (/unknown PeerID|marked as deleted/.test(message)) return 'deleted'
   if (/invalid peering stream secret|must be re-established/.test(message)) return 'secret'
-  if (message.includes('there is an active stream')) return 'duplicate'
-  return message.includes('server was replaced by another one') ? 'replaced' : undefined
+  return message.includes('there is an active stream') ? 'duplicate' : undefined
 }
 
-/** Classifies the refusal of a trust bundle. Earlier releases send the code `internal` for every cause, so only their texts tell. */
+/** Classifies the refusal of a trust bundle. */
 export function bundleRefusal({ code, message: text }: Status): BundleRefusal {
   if (code === grpcCodes.permissionDenied) return { text, cause: 'refused-keys' }
-  if (code === grpcCodes.alreadyExists) return { text, cause: 'other-peer' }
-  if (text.includes('its keys were refused')) return { text, cause: 'refused-keys' }
-  return { text, cause: text.endsWith('belongs to another peer') ? 'other-peer' : undefined }
+  return { text, cause: code === grpcCodes.alreadyExists ? 'other-peer' : undefined }
 }
 
 const refusalAdvice = {

@@ -2,7 +2,7 @@
  * Adds up the counts of reports with different windows, as rates. Percentiles are computed from the merged histograms, because the
  * percentiles of single proxies cannot be averaged.
  */
-import { type FailureMark, markOf } from '../../../mesh/failures/failure-marks.ts'
+import type { FailureMark } from '../../../mesh/failures/failure-marks.ts'
 import type { Rates } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 
@@ -41,7 +41,7 @@ export class RateSum {
     this.failures.abandoned += ((counts.abandoned ?? 0) * 1000) / windowMs
     if (cause && failed > this.#mostFailures) {
       this.#mostFailures = failed
-      Object.assign(this.failures, { reason: cause.reason, detail: cause.detail, mark: markOf(cause), target: cause.target })
+      Object.assign(this.failures, { reason: cause.reason, detail: cause.detail, mark: cause.mark, target: cause.target })
     }
     counts.buckets.forEach((count, i) => {
       if (count === 0) return

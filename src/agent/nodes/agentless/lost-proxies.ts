@@ -23,17 +23,15 @@ export const LostNode = z.object({
 export type LostNode = z.infer<typeof LostNode>
 
 const maxSpared = 100
-const accessorNote = 'Registered with the token '
 
 /** Returns the notes of a node's liveness check, which show the accessor of its token. Peers do not receive them. */
 export function notesOfAccessor(accessorId: string): string {
-  return accessorId && `${accessorNote}${accessorId}`
+  return accessorId && `Registered with the token ${accessorId}`
 }
 
-/** Returns the accessor of a liveness check, or an empty string if it is unknown. An earlier release stores it only in the notes. */
+/** Returns the accessor of a liveness check, or an empty string if it is unknown. */
 export function accessorOfNode(liveness: HealthCheck | undefined): string {
-  if (liveness?.accessorId) return liveness.accessorId
-  return liveness?.notes.startsWith(accessorNote) ? liveness.notes.slice(accessorNote.length) : ''
+  return liveness?.accessorId ?? ''
 }
 
 export function putLost(lost: LostNode): Op {

@@ -7,6 +7,7 @@ import type { Migration } from '../store/migration.ts'
 import { keyInPartition } from '../store/partition-store.ts'
 import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor, catalogFloors } from './floors.ts'
+import { migrateCheck } from './text-migration.ts'
 
 /** The first data format that ties a peer's name to its cluster, and in which an app has a Host by default. */
 export const partnersFormat = 11
@@ -38,7 +39,7 @@ export const migrations: readonly Migration[] = [
   // An imported service without keys is called through its gateways, until the peer sends it again.
   { format: 10, about: "keys of peers' instances, and sameness groups", entry: entry => entry },
   // Earlier builds would serve a held peering, and would give a deleted peer's shares to another cluster.
-  { format: partnersFormat, about: "the clusters behind peers' names", entry: entry => entry },
+  { format: partnersFormat, about: "the clusters behind peers' names, and the causes of checks", entry: migrateCheck },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

@@ -1,7 +1,6 @@
 /** Adds a host to the cluster of another host of `isthmus up`, and removes it again. src/cli/README.md explains the credentials. */
 import { randomUUID } from 'node:crypto'
 import { rmSync } from 'node:fs'
-import { joinedHostOf } from '../../../mesh/acl/enrolled-tokens.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import { isNothingAnswers, responseOf, statusOf } from '../../../api-client/errors.ts'
 import { messageOf } from '../../../lib/errors.ts'
@@ -137,7 +136,7 @@ export async function joinedHosts(client: AgentClient): Promise<string[]> {
   const joined = nodes.filter(({ Meta }) => ![undefined, firstAccessors.sidecars as string].includes(Meta?.[sidecarsTokenMeta]))
   return [
     ...new Set([
-      ...tokens.flatMap(each => joinedHostOf({ joinedHost: each.JoinedHost, description: each.Description }) || []),
+      ...tokens.flatMap(each => each.JoinedHost || []),
       ...joined.map(each => each.Node),
     ]),
   ]

@@ -4,7 +4,6 @@
  */
 import { adviceFields, advise, advised, commandsIn, isthmus, plainText } from '../../../../lib/text/advice.ts'
 import { compileRules } from '../../../../mesh/acl/compile-rules.ts'
-import { joinTokenOf } from '../../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken, Grants } from '../../../../mesh/acl/records.ts'
 import { parseRules } from '../../../../mesh/acl/rules.ts'
 import { templateRules } from '../../../../mesh/acl/templates.ts'
@@ -156,7 +155,7 @@ export function admittedBy(
 ): { tokens: AclToken[]; nodes: { id: string; name: string; address: string; joinedAt: number }[] } {
   const all = call.agent.acl.mode === 'off' ? [] : aclOf(call).tokens.list({}).value
   return {
-    tokens: all.filter(each => joinTokenOf(each) === id),
+    tokens: all.filter(each => each.joinTokenId === id),
     nodes: [...call.agent.roster.list(), ...call.agent.roster.absent()].filter(each => each.joinToken === id),
   }
 }

@@ -1,5 +1,4 @@
 /** /v1/acl/token: tokens by accessor id. Secrets are returned only to callers with acl:write, and to a token asking for itself. */
-import { joinedHostOf } from '../../../../../mesh/acl/enrolled-tokens.ts'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { encode } from '../../../../../lib/shape.ts'
 import { AclPolicy, AclRole, AclToken, type Grants } from '../../../../../mesh/acl/records.ts'
@@ -38,7 +37,7 @@ async function list(call: Call) {
   const shown = call.caller.may('acl', 'write')
   const wireOf = (token: AclToken) => {
     const wire = encode(AclToken, shown ? token : { ...token, secretId: hidden })
-    return query.has('extended') ? { ...wire, JoinedHost: joinedHostOf(token) ?? '' } : wire
+    return query.has('extended') ? { ...wire, JoinedHost: token.joinedHost ?? '' } : wire
   }
   return json(new LazyList(reading.value, wireOf), metaHeaders(reading))
 }

@@ -2,7 +2,6 @@
 import { MeshError } from '../../../../../lib/errors.ts'
 import { adviceFields, advise, advised, isthmus } from '../../../../../lib/text/advice.ts'
 import { shellWord } from '../../../../../lib/text/shell-word.ts'
-import { joinTokenOf, joinedHostOf } from '../../../../../mesh/acl/enrolled-tokens.ts'
 import type { AclToken } from '../../../../../mesh/acl/records.ts'
 import { isSameName, nameKey } from '../../../../../mesh/names/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../../../wire/sharing/access-report.ts'
@@ -63,7 +62,7 @@ async function evict(call: Call) {
   const { joinToken, tokens, deletedToken, nodes } = await evictionOf(call, name, agentless, uses)
   // A joined host evicts itself when it is purged.
   const own = tokens.find(each => each.accessorId === call.caller.accessorId)
-  if (own && joinedHostOf(own) !== name) throw badRequest('this would delete the token of the request; use another one')
+  if (own && own.joinedHost !== name) throw badRequest('this would delete the token of the request; use another one')
   const Removed = [
     ...(joinToken ? [`join token ${joinToken}`] : []),
     ...tokens.map(each => `token ${each.accessorId}${identitiesOf(each).length > 0 ? ` (service ${identitiesOf(each).join(', ')})` : ''}`),
@@ -148,7 +147,7 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
     member?.name ??
     tokens
       .list({})
-      .value.map(each => joinedHostOf(each))
+      .value.map(each => each.joinedHost)
       .find(each => each === name) ??
     (inCatalog && isProxyNode(inCatalog)
       ? inCatalog.node
@@ -160,11 +159,11 @@ async function evictionOf(call: Call, name: string, agentless: readonly Use[], u
     return { tokens: [], deletedToken: name, nodes: nodesOf([name]) }
   const joinToken = (await agent.nodes.joinTokens.list()).find(each => each.id === name)?.id
   const admitted = admittedBy(call, name)
-  const hosts = [...admitted.nodes.map(each => each.name), ...admitted.tokens.flatMap(each => joinedHostOf(each) ?? [])]
+  const hosts = [...admitted.nodes.map(each => each.name), ...admitted.tokens.flatMap(each => each.joinedHost ?? [])]
   if (joinToken || admitted.tokens.length + hosts.length > 0)
     return {
       joinToken,
-      tokens: [...admitted.tokens.filter(each => !joinedHostOf(each)), ...tokensOfNodes(call, hosts, uses)],
+      tokens: [...admitted.tokens.filter(each => !each.joinedHost), ...tokensOfNodes(call, hosts, uses)],
       nodes: [...hosts, ...nodesOf(admitted.tokens.map(each => each.accessorId))],
     }
   throw new MeshError(
@@ -189,7 +188,7 @@ function tokensOfNodes(call: Call, nodes: readonly string[], uses: readonly Use[
     identitiesOf(token).length + (token.nodeIdentities?.length ?? 0) > 0
   const found = aclOf(call)
     .tokens.list({})
-    .value.filter(each => names.has(joinedHostOf(each) ?? '') || (isOfNodes(each) && hasOnlyIdentities(each)))
+    .value.filter(each => names.has(each.joinedHost ?? '') || (isOfNodes(each) && hasOnlyIdentities(each)))
   for (const { accessorId, nodeIdentities = [] } of found) {
     const others = [
       ...uses.filter(each => each.accessorId === accessorId).map(each => each.node),
@@ -213,7 +212,7 @@ function idleEnrolments(call: Call, deleted: readonly AclToken[], uses: readonly
   const used = new Set(uses.map(each => each.accessorId))
   return aclOf(call)
     .tokens.list({})
-    .value.filter(each => joinTokenOf(each) !== undefined && !used.has(each.accessorId))
+    .value.filter(each => each.joinTokenId !== undefined && !used.has(each.accessorId))
     .flatMap(token => {
       const same = identitiesOf(token).filter(each => services.has(each))
       const Text = `the token ${token.accessorId} was enrolled for ${same.join(', ')} too, and no node uses it now. The workload may have kept it.`
@@ -228,7 +227,7 @@ function keysOfJoinedHosts(
   nodes: readonly string[],
 ): (OpenAccess & { host: string; isCertain: boolean })[] {
   const hosts = [
-    ...deleted.flatMap(each => joinedHostOf(each) ?? []),
+    ...deleted.flatMap(each => each.joinedHost ?? []),
     ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta)),
   ]
   return [...new Set(hosts)].map(host => ({

@@ -6,7 +6,7 @@ import { AclToken } from '../../../../../mesh/acl/records.ts'
 import { enrolPath } from '../../../../../wire/cluster/join-token.ts'
 import { refineActor } from '../../../../state/lib/actor.ts'
 import { type FoundToken, unknownToken } from '../../../../mesh/members/join-tokens.ts'
-import { enrolledDescription, joinTokenOf, joinedHostOf, hostTokenDescription } from '../../../../../mesh/acl/enrolled-tokens.ts'
+import { enrolledDescription, hostTokenDescription } from '../../../../../mesh/acl/enrolled-tokens.ts'
 import { needsNothing } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -30,7 +30,7 @@ async function enrol(call: Call) {
   const { agent, body, unfiltered } = call
   const { joinSecret, secretId } = requestOf(body)
   const { tokens } = aclOf(call)
-  const enrolled = () => [tokens.bySecret(secretId)].find(each => each && joinTokenOf(each) === joinSecret.split('.')[0]!)
+  const enrolled = () => [tokens.bySecret(secretId)].find(each => each && each.joinTokenId === joinSecret.split('.')[0]!)
   // Retry after a write conflict, which means that another workload has used the join token. The loop therefore ends at the latest when the
   // join token has no uses left.
   for (;;) {
@@ -63,7 +63,7 @@ function grantsOf({ id, host, services }: FoundToken): Partial<AclToken> {
 export function demandNewHost(call: Call, name: string): void {
   const hasTokens = aclOf(call)
     .tokens.list({})
-    .value.some(each => joinedHostOf(each) === name)
+    .value.some(each => each.joinedHost === name)
   const node = call.unfiltered.node(name).value
   if (hasTokens || (isHostOfUp(node?.meta) && name !== call.agent.config.nodeName))
     throw badRequest(

@@ -12,9 +12,13 @@ export const protocol = dataFormat
 /** The only other release that a cluster runs beside this one, for a rolling upgrade. */
 export const previousRelease = { version: '0.5.0', protocol: 10 } as const
 
-/** Returns the refusal of a process with this protocol number, or undefined if it may take part. */
-export function protocolRefusal(name: string, its: number): string | undefined {
-  return its < previousRelease.protocol ? `${name} runs a release before ${previousRelease.version}. Upgrade it.` : undefined
+export function isTooOld(itsProtocol: number): boolean {
+  return itsProtocol < previousRelease.protocol
+}
+
+/** The one refusal of such a process. */
+export function tooOldText(name: string): string {
+  return `${name} runs a release before ${previousRelease.version}. Upgrade it.`
 }
 
 /** Defined by scripts/build-program.js. */

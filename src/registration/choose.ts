@@ -48,7 +48,7 @@ function problemOfChecks(definition: ServiceDefinition, { admin }: PlaceFlags): 
   return `check ${JSON.stringify(ttl.id ?? ttl.name ?? 'with a ttl')} needs TTL updates from the app; set an address for them, such as --admin 127.0.0.1:19000`
 }
 
-/** Declares in a mesh gateway's registration what this release can do. An earlier release that registers the gateway again removes that. */
+/** Declares in a mesh gateway's registration what it can do. */
 export function withGatewayFeatures<Definition extends ServiceDefinition>(definition: Definition): Definition {
   return definition.kind === 'mesh-gateway' ? { ...definition, meta: { ...definition.meta, [selectsInstancesMeta]: 'true' } } : definition
 }

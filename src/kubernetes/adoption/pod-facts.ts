@@ -23,7 +23,7 @@ export function podFactsOf(pod: PodTemplate): PodFacts {
   const { containers, initContainers = [] } = pod.spec
   const all = [...containers, ...initContainers]
   const annotations = new Annotations(pod.metadata?.annotations)
-  // Injection takes over a short sleep, but pods of earlier releases still have theirs.
+  // Injection takes over a short sleep, but a running pod may still have its own.
   const isKept = (hook: Handler) => shortSleepOf(hook) === undefined || podConfigOf(pod) !== undefined
   return {
     owner: ownerOf(pod),

@@ -94,10 +94,10 @@ function notRestarted({ endpoints }: Scope['cluster'], findings: Findings, names
     const names = [...new Set(selected.flatMap(each => (isMeant(endpoints.podAt(each.addresses[0]!)) ? each.targetRef!.name! : [])))]
     return names.length > maxPerService ? `${names.slice(0, maxPerService).join(', ')} and more` : names.join(', ')
   }
-  const [open, earlier] = [listed(pod => !pod), listed(pod => pod !== undefined && !pod.config.routesByPort)]
+  const [open, outdated] = [listed(pod => !pod), listed(pod => pod !== undefined && !pod.config.routesByPort)]
   const texts = [
     open && `these pods have no sidecar, so they accept any caller: ${open}`,
-    earlier && `these pods have the sidecar of an earlier release, so their apps see callers as 127.0.0.1 and have one port: ${earlier}`,
+    outdated && `these pods have an outdated sidecar: ${outdated}`,
   ]
   const restart = `kubectl rollout restart deployment,statefulset,daemonset -n ${namespace}`
   const advice = `Restart them: ${restart}. If a pod is meant to stay outside the mesh, label its Service ${apiGroup}/service-ignore=true`

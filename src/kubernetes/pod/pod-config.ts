@@ -40,7 +40,7 @@ export const PodConfig = z.object({
   furtherNames: z.array(z.object({ service: z.string(), port })).default([]),
   /** Ports that accept any caller, without mTLS. */
   openPorts: z.array(port).default([]),
-  /** True if the sidecar can serve several app ports, selected by the TLS server name. Absent in pods of earlier releases. */
+  /** True if the sidecar can serve several app ports, selected by the TLS server name. */
   routesByPort: z.boolean().optional(),
   /** True if the namespace's inject label was `observe` or `enforce` when the pod was created. */
   isAdopted: z.boolean().optional(),

@@ -1,6 +1,6 @@
 /**
  * Adds a checksum to JSON that is stored, so that a flipped bit cannot turn one rule into another. The checksum is a last line of spaces and
- * tabs, one for each bit of a CRC-32. The text stays valid JSON, which earlier releases and tools can read; text without that line passes.
+ * tabs, one for each bit of a CRC-32. The text stays valid JSON, which other tools can read; text without that line passes.
  */
 import { crc32 } from 'node:zlib'
 

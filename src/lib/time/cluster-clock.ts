@@ -49,7 +49,7 @@ export class ClusterClock {
     return this.#earliestBaseMs + this.#host.monotonicMs()
   }
 
-  /** Sets the servers' time. Call it with each message of a server. Earlier releases send no time, so the default is the host's. */
+  /** Sets the servers' time. Call it with each message of a server. The default is the host's time. */
   set(serverMs = this.#host.nowMs()): void {
     const [hostMs, monotonicMs] = [this.#host.nowMs(), this.#host.monotonicMs()]
     const last = this.#reading

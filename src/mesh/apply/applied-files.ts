@@ -1,6 +1,6 @@
 /**
  * The record of what the files of `isthmus apply` have listed on a host. An item that is in the record but not open counts as revoked,
- * unless its history (history.ts) shows a withdrawal. The commands of a17ccfc read and write the record too, so its fields keep their types.
+ * unless its history (history.ts) shows a withdrawal.
  */
 import * as z from 'zod'
 import { Quota } from '../config/quotas.ts'
@@ -9,7 +9,7 @@ import { nameKey } from '../names/service-name.ts'
 export const appliedPath = '/v1/internal/isthmus/applied'
 
 const names = z.array(z.string())
-/** The absolute path of the file that lists an item. Records of a17ccfc lack it. */
+/** The absolute path of the file that lists an item. Records of format 8 lack it. */
 const file = z.string().optional()
 
 /** The requests that a share allows. Empty lists allow all. */
@@ -25,7 +25,7 @@ export const AppliedShare = z.object({
   /** The `for` with which the expiry was set. */
   ttl: z.string().optional(),
   members: names.optional(),
-  /** The terms as a17ccfc has recorded them, as text. */
+  /** The terms as text, in a record of format 8. */
   stored: z.string().optional(),
 })
 export type AppliedShare = z.infer<typeof AppliedShare>
@@ -51,7 +51,7 @@ export const Applied = z.looseObject({
   shares: z.record(z.string(), AppliedShare).default({}),
   /** By `SERVICE@PEER`, for the imports that have a port: the flags of `isthmus import`. */
   ports: z.record(z.string(), z.string()).default({}),
-  /** By `SERVICE@PEER`. A port that a17ccfc has recorded has no entry here. */
+  /** By `SERVICE@PEER`. A port in a record of format 8 has no entry here. */
   imports: z.record(z.string(), z.object({ file, flags: z.string(), terms: ImportTerms })).default({}),
   /** Format 9: the items that have left a directory while they were closed or had an expiry. The next run moves them into histories. */
   departed: z

@@ -38,7 +38,7 @@ export interface OpenItems {
   allPeers: Record<string, ImportedService>
   /** By `SERVICE@PEER`: the ports of all hosts that the imports allow to call. */
   ports: Record<string, OpenPort[]>
-  /** The server's time, by which shares expire. Servers of format 9 send neither this nor `histories`. */
+  /** The server's time, by which shares expire. */
   nowMs?: number
   /** By `historyId`. */
   histories?: Record<string, History>

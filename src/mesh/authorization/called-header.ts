@@ -1,7 +1,7 @@
 /**
  * The header by which a mesh gateway that terminates TLS tells a route's target which name a partner has called (called-name.ts). Its value
  * is `NAME DUTY TARGET`, where TARGET has the path and the query before any rewrite. The header can only add restrictions, so a forged one
- * that passes a gateway of an earlier release gains nothing.
+ * gains nothing.
  */
 import { nameKey } from '../names/service-name.ts'
 

@@ -35,7 +35,7 @@ const aliases = new Map([
 /** The usual ports of SQL Server, Oracle, AMQP, PgBouncer, Cassandra, Kafka, memcached, CockroachDB and MongoDB. */
 const otherDatabasePorts = new Set([1433, 1521, 5672, 6432, 9042, 9092, 11_211, 26_257, 27_017])
 
-/** The usual ports of SMB, LDAP and MQTT, with and without TLS. Earlier releases assumed HTTP for them, so files may still do that. */
+/** The usual ports of SMB, LDAP and MQTT, with and without TLS. A file that omits the scheme there only gets a warning. */
 const otherAppPorts = new Set([139, 389, 445, 636, 1883, 3268, 3269, 8883])
 
 const refusal = (text: string) => new MeshError('bad-request', `The app's address ${text}.`)

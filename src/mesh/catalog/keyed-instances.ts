@@ -6,7 +6,7 @@
 import * as z from 'zod'
 import { hashPolicy, LoadBalancer } from '../config/entry-members.ts'
 
-/** Key in the Meta of a mesh gateway that selects instances by their keys. Envoys and earlier releases do not have it. */
+/** Key in the Meta of a mesh gateway that selects instances by their keys. Envoys do not have it. */
 export const selectsInstancesMeta = 'isthmus-selects-instances'
 
 export const keyedLimits = { keyLength: 12, instances: 1024, hashPolicies: 16, nameLength: 256, ringSize: 8192 } as const

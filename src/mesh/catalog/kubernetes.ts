@@ -92,10 +92,7 @@ export interface PodRecord {
    * loopback.
    */
   isCaptured: boolean
-  /**
-   * Set if the sidecar reads the app's port from the server name (`podSni`). Sidecars of earlier releases serve only the port of their mesh
-   * name.
-   */
+  /** Set if the sidecar reads the app's port from the server name (`podSni`). Every supported sidecar does. */
   routesByPort?: true | undefined
   /** The pod's mesh names. Outbound calls use only the first. */
   names: PodName[]
@@ -119,17 +116,17 @@ export interface PodName {
 }
 
 /** The sidecar through which one port of a pod is reached. */
-export interface PodTarget extends Pick<PodName, 'service' | 'sidecarPort'>, Pick<PodRecord, 'routesByPort'> {
+export interface PodTarget extends Pick<PodName, 'service' | 'sidecarPort'> {
   /** Set if the port is one of the pod's further ports, rather than the port of a mesh name. */
   isFurther?: true
 }
 
 /** Returns the sidecar for one port of a pod, or undefined if the port is outside the mesh: closed, or open without mTLS. */
-export function targetAt({ names, ports, routesByPort }: PodRecord, port: number): PodTarget | undefined {
+export function targetAt({ names, ports }: PodRecord, port: number): PodTarget | undefined {
   const named = names.find(each => each.port === port)
   if (!named && !ports.includes(port)) return undefined
   const { service, sidecarPort } = named ?? names[0]!
-  return { service, sidecarPort, ...(routesByPort && { routesByPort }), ...(!named && { isFurther: true }) }
+  return { service, sidecarPort, ...(!named && { isFurther: true }) }
 }
 
 /** The endpoints that get the calls to one port of a Service. It is stored only while they differ from the instances of one mesh name. */

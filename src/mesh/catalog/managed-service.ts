@@ -45,7 +45,7 @@ export function withChange(proxy: ProxyConfig, { app, closedPorts }: Omit<Pendin
   return {
     ...proxy,
     localServiceAddress: app.address,
-    // Only the URL has the port of a TLS app, because an Envoy or an earlier release would dial this one in plaintext.
+    // Only the URL has the port of a TLS app, because an Envoy would dial this one in plaintext.
     localServicePort: scheme === 'https' ? undefined : port,
     config: Object.fromEntries(Object.entries(config).filter(([, value]) => value !== undefined)),
   }

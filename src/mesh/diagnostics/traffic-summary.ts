@@ -118,6 +118,8 @@ export const ProxyCondition = z.object({
   state: z.enum(['up', 'down', 'detached']),
   /** True if a server refuses the proxy's ACL token. Such a proxy is listed even after its node was removed. */
   isRefused: z.boolean().default(false),
+  /** Set if the proxy is refused for its release, and not for its token. */
+  isTooOld: z.boolean().optional(),
   /** True if the agent of the proxy's node does not respond. The proxy may still serve, with the last rules that it received. */
   isAgentLost: z.boolean().default(false),
   /** Set together with `isAgentLost` for an agentless proxy: the proxy itself has exited or does not respond. */

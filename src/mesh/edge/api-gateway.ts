@@ -94,7 +94,7 @@ export function rulesOf(route: Route, listeners: readonly ApiListener[] = []): E
 
 const everything: EdgeMatch = { ...anyRequest, path: { match: 'prefix', value: '/' } }
 
-/** Returns undefined for an invalid match, which an earlier release may have stored unchecked. Such a match applies to no request. */
+/** Returns undefined for an invalid match, which data before format 4 may have. Such a match applies to no request. */
 export function matchOf({ path, method, headers, query }: Rule['matches'][number]): EdgeMatch | undefined {
   const values = (given: typeof headers) => (given ?? []).map(each => ({ name: each['Name'], match: each['Match'], value: each['Value'] }))
   const match = {

@@ -75,7 +75,7 @@ export function explainFailures({ reason, detail, mark }: Failure, owner: Owner 
   if (reason === 'app-unreachable' && isTlsError(detail))
     return {
       cause: `its sidecar cannot connect to the app by TLS ${code}`,
-      advice: "The sidecar's log has the reason. A sidecar of an earlier release also refuses a pinned certificate.",
+      advice: "The sidecar's log has the reason.",
     }
   if (reason === 'protocol-mismatch' && mark?.kind === 'tls')
     return {

@@ -1,7 +1,6 @@
 /**
  * The list of admitted web pages that ports and imports store. It has the origins of `--allow-origin` as browsers send them, and an element
- * such as `form-post:/callback` for each path of `--allow-form-post`. In one list, both are withdrawn and reported together, and a proxy of
- * an earlier release matches no request with the second kind.
+ * such as `form-post:/callback` for each path of `--allow-form-post`. In one list, both are withdrawn and reported together.
  */
 import { MeshError } from '../../lib/errors.ts'
 import { formPostPrefix, webOrigin } from './web-access.ts'

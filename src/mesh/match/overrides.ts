@@ -110,7 +110,7 @@ function pathsOf(url: string): string[] {
   return [...new Set([path.split('?')[0]!, path])]
 }
 
-/** gunicorn cuts the path as sent, and earlier releases do so wherever they find `SCRIPT_NAME` in it. Middleware cuts another form. */
+/** gunicorn cuts the path as sent, and some of its versions do so wherever they find `SCRIPT_NAME` in it. Middleware cuts another form. */
 function withoutPrefixes(path: string, overrides: readonly Override[]): string[] {
   return overrides.flatMap(({ name, effect, value }) => {
     const prefix = effect === 'prefix' && value.replace(/\/$/, '')

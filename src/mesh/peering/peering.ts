@@ -94,7 +94,7 @@ export type StoredPeering = Peering & {
   isUnverified?: boolean | undefined
   /** The highest generation that the peer has stated since its token was redeemed. A server with a lower one was replaced. */
   peerGeneration?: number | undefined
-  /** The version that the peer last stated. Consul and earlier releases state none. */
+  /** The version that the peer last stated. Consul states none. */
   peerVersion?: string | undefined
   /** Dialers only. If not empty, these addresses are dialled instead of `peerServerAddresses`. */
   manualServerAddresses?: string[]

@@ -25,7 +25,7 @@ export function captureAddress(service: string): string {
 }
 
 /**
- * Earlier releases stored the settings for transparent proxying without effect. The settings apply only in an entry with this mark, which
+ * Before format 5, the settings for transparent proxying had no effect. The settings apply only in an entry with this mark, which
  * every write adds, so that an upgrade opens no service. No API shows the mark.
  */
 export const captureMark = { appliesCapture: true }

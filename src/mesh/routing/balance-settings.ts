@@ -1,6 +1,6 @@
 /**
- * Settings of an upstream in the snapshot: endpoint selection, ejection, circuit limits and retries. Each has a default, so that a snapshot of an
- * older agent remains valid.
+ * Settings of an upstream in the snapshot: endpoint selection, ejection, circuit limits and retries. Each has a default, so that a cached
+ * snapshot remains valid.
  */
 import * as z from 'zod'
 import { Locality } from '../catalog/node.ts'

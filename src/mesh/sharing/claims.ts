@@ -33,7 +33,7 @@ export interface Claim {
 }
 export type Claims = Readonly<Record<string, Claim>>
 
-/** In an entry of an earlier release, all items belong to the resource that its metadata names. */
+/** In an entry from before format 6, all items belong to the resource that its metadata names. */
 export function claimsOf(entry: ItemEntry | undefined): Claims {
   if (entry && 'claims' in entry && entry.claims) return entry.claims as Claims
   const source = entry?.meta?.[sourceMeta]

@@ -1,13 +1,13 @@
 /**
  * Reads the state of a share from its intention source. Servers record an expiry in stored fields and in the source's description, because
- * earlier releases write and read only that text. No other file interprets it, and only the exact form that servers write counts.
+ * Consul's API and data before format 10 have only that text. No other file interprets it, and only the exact form that servers write counts.
  */
 import type { IntentionSource } from '../config/intention-entry.ts'
 
 /** `audited` is a denial in audit mode, which lets calls through. */
 export type ShareState = 'active' | 'expired' | 'denied' | 'audited' | 'export-only' | 'suspended'
 
-/** An intention source with the fields that are only stored. No API shows or accepts them, and earlier releases ignore them. */
+/** An intention source with the fields that are only stored. No API shows or accepts them. */
 export type StoredSource = IntentionSource & {
   /** The former terms, on the denial that has replaced an expired source. */
   beforeExpiry?: (Pick<IntentionSource, 'action' | 'permissions' | 'description'> & { members?: string[] }) | undefined
@@ -28,14 +28,14 @@ export function expiredDescription(at: string, terms: string): string {
   return `expired at ${at} (${terms})`
 }
 
-/** Reads an expiry without the stored fields: one that an earlier release has recorded, or a copy in the form of Consul's API. */
-function earlierExpiry({ action, description = '' }: Described): { at: string; terms: string } | undefined {
+/** Reads an expiry without the stored fields: one from before format 10, or a copy in the form of Consul's API. */
+function describedExpiry({ action, description = '' }: Described): { at: string; terms: string } | undefined {
   const [, at, terms = ''] = (action === 'deny' && expiredForm.exec(description)) || []
   return at === undefined || Number.isNaN(Date.parse(at)) ? undefined : { at, terms }
 }
 
 function expiredAtOf(source: Described): string | undefined {
-  return source.action === 'deny' ? (source.expiredAt ?? earlierExpiry(source)?.at) : undefined
+  return source.action === 'deny' ? (source.expiredAt ?? describedExpiry(source)?.at) : undefined
 }
 
 /** True once a server has recorded the expiry. */
@@ -48,20 +48,20 @@ export function expiryOf(source: Described & Pick<IntentionSource, 'expiresAt'>)
   return expiredAtOf(source) ?? source.expiresAt
 }
 
-/** True for an expired source of an earlier release, without `beforeExpiry`, that had allowed all requests. Other terms are abridged. */
+/** True for an expired source without `beforeExpiry` that had allowed all requests. Other terms are abridged. */
 export function hadAllowedAll(source: Described): boolean {
-  return earlierExpiry(source)?.terms.split(';')[0] === 'all'
+  return describedExpiry(source)?.terms.split(';')[0] === 'all'
 }
 
-/** True for an expired source that the operator has also denied. A server of an earlier release adds that only to the description. */
+/** True for an expired source that the operator has also denied. */
 export function wasDenied(source: Described): boolean {
-  return hasExpired(source) && (source.isAlsoDenied ?? earlierExpiry(source)?.terms.startsWith('denied') === true)
+  return hasExpired(source) && (source.isAlsoDenied ?? describedExpiry(source)?.terms.startsWith('denied') === true)
 }
 
 /** Records the operator's denial of an expired source, so that `unshare` does not remove it. */
 export function withDenial(expired: StoredSource): StoredSource {
   if (wasDenied(expired)) return expired
-  // Earlier releases look for the word at the beginning of the terms.
+  // `wasDenied` looks for the word at the beginning of the terms.
   return { ...expired, isAlsoDenied: true, description: expired.description!.replace('(', '(denied; ') }
 }
 

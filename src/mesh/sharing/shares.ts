@@ -124,7 +124,7 @@ export function hasExpiredEarly(source: IntentionSource, nowMs: number): boolean
  */
 export function grantOf(source: StoredSource): IntentionSource | undefined {
   if (!hasExpired(source)) return source.action === 'deny' ? undefined : source
-  // Earlier releases kept the former terms only in the description.
+  // Without `beforeExpiry`, only the description has the former terms.
   const former = source.beforeExpiry ?? (hadAllowedAll(source) ? { action: 'allow' } : undefined)
   if (former === undefined || wasDenied(source)) return undefined
   return IntentionSource.parse({ name: source.name, peer: source.peer, limits: source.limits, ...former })

@@ -40,7 +40,7 @@ export const Grant = z.object({
   dependsOnRoute: z.boolean().optional(),
   limits: Quota.optional(),
   expiresAt: time.optional(),
-  /** For `*`: the callers that it does not cover, because their own shares have expired. Earlier releases do not send it. */
+  /** For `*`: the callers that it does not cover, because their own shares have expired. */
   exceptExpired: z.array(name).optional(),
 })
 export type Grant = z.infer<typeof Grant>

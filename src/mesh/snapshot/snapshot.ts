@@ -160,10 +160,7 @@ export const Self = z.object({
   localConnectTimeoutMs: z.number().default(5000),
   /** Timeout of requests to the app; 0 for none. */
   localRequestTimeoutMs: z.number().default(15_000),
-  /**
-   * True if `localRequestTimeoutMs` is the default. It then limits only the wait for a response to begin. Earlier releases ignore this
-   * field.
-   */
+  /** True if `localRequestTimeoutMs` is the default. It then limits only the wait for a response to begin. */
   isLocalRequestTimeoutDefault: z.boolean().optional(),
   /** Idle timeout of connections to the app; absent if not configured. */
   localIdleTimeoutMs: z.number().optional(),
@@ -204,7 +201,7 @@ export const Roots = z.object({
   peer: z.string(),
   exportedPartition: z.string().default(''),
   pems: z.array(z.string()),
-  /** Local roots only: rises when a server takes over the cluster from a backup. Earlier releases do not send it. */
+  /** Local roots only: rises when a server takes over the cluster from a backup. */
   generation: z.number().optional(),
   /** Local roots only: the revoked leaf certificates. */
   revoked: z.array(CertificateRevocation).optional(),
@@ -338,7 +335,7 @@ export type Backend = z.infer<typeof Backend>
 export const NameResource = z.object({
   /** Name of the `upstream` or `chain` resource. Absent if there is a refusal. */
   upstream: z.string().optional(),
-  /** If set, each connection goes to one of these backends. `upstream` is then only for earlier releases, and may be absent. */
+  /** If set, each connection goes to one of these backends. `upstream` is then ignored, and may be absent. */
   backends: z.array(Backend).optional(),
   /** Session affinity: connections go to the same backend until no connection has been made for this long. */
   affinityMs: z.number().optional(),
@@ -513,11 +510,11 @@ export interface SyncMarker {
   ageMs?: number | undefined
   /** True if the snapshot equals the one whose digest the receiver sent, so that no resources were resent (wire/snapshots/snapshot-digest.ts). */
   isHeld?: boolean | undefined
-  /** The wall clock of the server, or a client agent's estimate of it. Earlier releases do not send it. */
+  /** The wall clock of the server, or a client agent's estimate of it. */
   nowMs?: number | undefined
   /**
    * Key for the next request that changes the subscribed names. It comes in the first `sync`, and in each one that completes such a change
-   * (wire/snapshots/name-subscriptions.ts). Earlier releases do not send it.
+   * (wire/snapshots/name-subscriptions.ts).
    */
   namesKey?: string | undefined
   asks?: Asks | undefined

@@ -1,6 +1,6 @@
 /**
- * Finds settings that restrict access but that no proxy would enforce. Writing such a setting is refused. If an earlier release has stored
- * one, it still loads, and is reported as a problem.
+ * Finds settings that restrict access but that no proxy would enforce. Writing such a setting is refused. If one is stored
+ * already, it still loads, and is reported as a problem.
  */
 import { matchOf } from '../edge/api-gateway.ts'
 import { isParent, listenersOf, servicesOf } from '../edge/binding.ts'

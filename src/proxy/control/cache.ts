@@ -39,7 +39,7 @@ const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
 export const smallSnapshotResources = 256
 /** The whole snapshot is written again once this fraction of its resources is in the file of changed endpoints. */
 const maxChangedFraction = 1 / 16
-/** Changed endpoints are merged into the snapshot after this time, because their own file may be lost, and earlier releases ignore it. */
+/** Changed endpoints are merged into the snapshot after this time, because their own file may be lost. */
 const mergeAfterMs = 60_000
 /** A later revision on disk that the agent does not reach within this time is from before a restore of its data. */
 const catchUpMs = 5000
@@ -159,7 +159,7 @@ export class ProxyCache {
   }
 
   /**
-   * Retries failed writes. Saves the snapshot again if the file has an older one, as a process of an earlier release may write, or one that
+   * Retries failed writes. Saves the snapshot again if the file has an older one, as another process may write, or one that
    * the agent has lost. Also merges the changed endpoints when that is due. Call this only while the agent confirms the saved snapshot.
    */
   repair(): void {

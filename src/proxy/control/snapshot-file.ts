@@ -28,7 +28,7 @@ export function encodeSnapshot(revision: number, head: object, resources: Iterab
   return fillChecksum(output.subarray(0, length))
 }
 
-/** Reads only the revision of a file. Undefined if the file cannot be read. Earlier releases wrote the revision after the proxy's id. */
+/** Reads only the revision of a file. Undefined if the file cannot be read. The revision may also follow the proxy's id. */
 export function revisionOfFile(path: string): number | undefined {
   let file: number | undefined
   try {

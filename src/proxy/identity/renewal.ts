@@ -126,7 +126,7 @@ class Renewal implements Watched {
     this.#options.drain()
   }
 
-  /** A server without proofs, such as an earlier release, closes the session when the client's certificate expires. It gets until then. */
+  /** A server without proofs, such as an Envoy, closes the session when the client's certificate expires. It gets until then. */
   #hasServerExpired(): boolean {
     const nowMs = Date.now()
     if (nowMs < this.#options.tlsPeer.validUntilMs) return false

@@ -9,7 +9,7 @@ export const headerBytes = 12
  */
 export const frame = { data: 0, window: 1, ping: 2, goAway: 3, fence: 4, proof: 5 } as const
 
-/** `request` is an extension, which earlier releases ignore. It marks the first frame of each HTTP request, because streams are reused. */
+/** `request` is an extension, which a peer may ignore. It marks the first frame of each HTTP request, because streams are reused. */
 export const flag = { syn: 1, ack: 2, fin: 4, rst: 8, request: 16 } as const
 
 /** Codes of a go-away. */

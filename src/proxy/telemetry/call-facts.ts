@@ -2,7 +2,7 @@
  * Converts a request record to `CallFacts`, using the vocabulary of `isthmus why`. Requests with the same route and outcome get the same
  * object, so that their log text is built only once.
  */
-import { readRefusal, refusalFields, refusalHeader } from '../../mesh/failures/refusal-header.ts'
+import { readRefusal, refusalHeader } from '../../mesh/failures/refusal-header.ts'
 import { hostPort } from '../../lib/net/address.ts'
 import type { Decision } from '../../mesh/authorization/authorize.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
@@ -14,7 +14,7 @@ import { isGuestTrustDomain, parseGuestHost } from '../../mesh/names/guest-names
 import { parseSpiffeId, realmOf } from '../../mesh/names/spiffe.ts'
 import { names } from '../../mesh/snapshot/snapshot.ts'
 import { denied, noWebSockets } from '../http1/request-handler.ts'
-import { callerOf, denyHeader } from './caller.ts'
+import { callerOf } from './caller.ts'
 import { mayBeDenial, type Cause, type RequestRecord } from './request-record.ts'
 
 /**
@@ -88,20 +88,7 @@ function toldDenial(record: RequestRecord): string | undefined {
   if (record.connection.door === 'inbound') return undefined
   const header = (name: string) => record.responseHeader(name)
   const isText = header('content-type') === 'text/plain' && header('content-length') === String(denied.body.length)
-  return (
-    header(refusalHeader) ??
-    earlierDenial(header(denyHeader)) ??
-    (isText || header('grpc-message')?.replaceAll('%20', ' ') === denied.body ? '' : undefined)
-  )
-}
-
-/** A sidecar of an earlier release sends only the deny header. This converts its words to the value of the refusal header. */
-function earlierDenial(text: string | undefined): string | undefined {
-  if (text === undefined) return undefined
-  if (text.startsWith('no intention')) return refusalFields({ reason: 'default' })[1]
-  const [rule = '', more = ''] = text.slice(0, 512).split(', ')
-  const permission = /^permission (\d+)$/.exec(more)?.[1]
-  return refusalFields({ reason: 'intention', rule, ...(permission ? { permission: Number(permission) } : { unproven: more !== '' }) })[1]
+  return header(refusalHeader) ?? (isText || header('grpc-message')?.replaceAll('%20', ' ') === denied.body ? '' : undefined)
 }
 
 function toldDecision(told: string): Decision {

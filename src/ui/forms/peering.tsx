@@ -75,7 +75,7 @@ function InviteForm(known: Known) {
       submit={{ text: 'Create invitation', run }}
       other={{ text: 'Create a token', run: () => createPeeringToken(known) }}
     >
-      <p>The partner will dial this cluster. If it runs Consul or an earlier release, create a token instead.</p>
+      <p>The partner will dial this cluster. If it runs Consul, create a token instead.</p>
       {field}
     </Form>
   )

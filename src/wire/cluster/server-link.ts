@@ -54,13 +54,13 @@ export const ProxyStream = RefusedProxy.extend({
   process: z.string(),
   nodeId: z.string(),
   isEnvoy: z.boolean(),
-  /** See wire/snapshots/proxy-capabilities.ts. Servers of earlier releases send none. */
+  /** See wire/snapshots/proxy-capabilities.ts. */
   capabilities: z.array(z.string()).optional(),
   /** Set only for `ofImports`: the targets in the proxy's snapshot that no import allows. */
   refusedImports: z.array(z.object({ service: z.string(), peer: z.string() })).optional(),
   /** Set only for `ofImports`: whether the app calls services by name, and so needs no registered upstreams. */
   callsByName: z.boolean().optional(),
-  /** `unable` means that the proxy or its client agent runs a release that sends no confirmations. */
+  /** `unable` means that the proxy sends no confirmations. */
   state: z.enum(['confirmed', 'pending', 'overdue', 'unable']),
   /** True if the proxy enforces what it has confirmed, but its cache, or that of its agent, has older rules. */
   hasStaleCache: z.boolean().optional(),

@@ -46,7 +46,7 @@ export const TokenAnswer = z.object({
   cluster: ClusterAcl,
   /** The rules, in the order of the question; null for a token whose version is still current. */
   tokens: z.array(TokenRules.nullable()),
-  /** The wall clock of the server. Earlier releases do not send it. */
+  /** The wall clock of the server. */
   nowMs: z.number().optional(),
 })
 export type TokenAnswer = z.infer<typeof TokenAnswer>

@@ -76,7 +76,7 @@ export function termOf(open: ReplicationMessage_Open): number {
 }
 
 export interface Generations {
-  /** The generation of the sender's cluster. Undefined for Consul and for earlier releases. */
+  /** The generation of the sender's cluster. Undefined for Consul. */
   own: number | undefined
   /** The highest generation that the sender has seen of the receiver's cluster. */
   seen: number
@@ -157,7 +157,7 @@ export interface HeartbeatFields {
   marked: boolean
   /** The hashes of all buckets, or their checksum. */
   digest: Uint8Array | undefined
-  /** The checksum that the new request expects. Earlier releases do not send it. */
+  /** The checksum that the new request expects. */
   expected?: Uint8Array
   /** Number of the request that the digest answers; 0 for none. */
   answers: number
@@ -165,7 +165,7 @@ export interface HeartbeatFields {
   digestRequest: number
   /** Buckets to send again. */
   resend: number[]
-  /** The wall clock of the peer when it sent the digest. Earlier releases do not send it. */
+  /** The wall clock of the peer when it sent the digest. */
   wallMs?: number
 }
 

@@ -20,7 +20,7 @@ export const ProxyNodeReport = z.object({
 })
 export type ProxyNodeReport = z.infer<typeof ProxyNodeReport>
 
-/** The request header with the causes of failing checks. They are not in the body, because earlier servers refuse unknown fields there. */
+/** The request header with the causes of failing checks. */
 export const checkCausesHeader = 'x-isthmus-check-causes'
 const maxCausesLength = 4000
 

@@ -111,7 +111,7 @@ export const UpstreamCounts = CallCounts.extend({
   deniedBy: z.array(Target.extend({ count })).max(reportLimits.targets).optional(),
   /** The failover targets currently in use, named as in `isthmus why`. */
   failovers: z.array(name).max(reportLimits.targets).optional(),
-  /** The calls that went to services of peers, if the upstream does not itself name a peer. Earlier releases do not send it. */
+  /** The calls that went to services of peers, if the upstream does not itself name a peer. */
   servedBy: z.array(Counts.extend(otherEnd)).max(reportLimits.served).optional(),
   avoided: z.array(AvoidedTarget).max(reportLimits.targets).optional(),
 })
@@ -201,7 +201,7 @@ export const TrafficReport = z.object({
   inbound: CallCounts,
   callers: z.array(CallerCounts).max(reportLimits.usage).optional(),
   upstreams: z.array(UpstreamCounts).max(reportLimits.upstreams),
-  /** True if an upstream without `servedBy` has sent no call to a peer, unless it names one. Earlier releases do not send it. */
+  /** True if an upstream without `servedBy` has sent no call to a peer, unless it names one. */
   countsServed: z.boolean().optional(),
   /** Upstreams whose local port cannot be bound. */
   unbound: z.array(z.object(otherEnd)).max(reportLimits.upstreams).optional(),
@@ -246,6 +246,8 @@ export const RefusedProxy = z.object({
   service: z.string(),
   kind: z.enum(['sidecar', 'mesh-gateway']),
   isGateway: z.boolean().optional(),
+  /** Set if the proxy is refused for its release, and not for its token (lib/version.ts). */
+  isTooOld: z.boolean().optional(),
 })
 export type RefusedProxy = z.infer<typeof RefusedProxy>
 
@@ -262,10 +264,6 @@ export const HeardProxies = z.object({
   silent: z.array(z.string()).optional(),
   /** The connected proxies, grouped by the capabilities of their streams. Read this with `streamCapabilities`. */
   capabilities: z.array(z.object({ names: z.array(z.string()), proxies: z.array(z.string()) })).optional(),
-  /** Servers of earlier releases send and read these three lists instead of `capabilities`. */
-  outdated: z.array(z.string()).optional(),
-  envoys: z.array(z.string()).optional(),
-  lackingAppSettings: z.array(z.string()).optional(),
   /** For each proxy, the expiry time of the last certificate that this server signed for it, in ms since the epoch. */
   signed: z.array(z.tuple([z.string(), z.number()])),
   /** The proxies whose ACL token this server refuses. */

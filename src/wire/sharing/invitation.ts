@@ -45,7 +45,7 @@ export interface InviteResult {
   Access?: AccessReport | undefined
 }
 
-/** The response to POST /v1/peering/establish. Consul and earlier releases send none of these fields. */
+/** The response to POST /v1/peering/establish. Consul sends none of these fields. */
 export interface EstablishResult {
   Warnings?: string[] | undefined
   /** The words of the commands in `Warnings` (lib/text/advice.ts). */
@@ -72,7 +72,7 @@ const maxRefusedKeys = 8
 const [begin, end] = ['BEGIN ISTHMUS INVITATION', 'END ISTHMUS INVITATION']
 
 export function encodeInvitation(peeringToken: string, expiresAt: string, refusedKeys: readonly string[] = [], invitee = ''): string {
-  // Earlier releases ignore the added members, or expect the refused keys first.
+  // A partner may expect the refused keys first.
   const refused = refusedKeys.length === 0 ? '' : `"RefusedKeys":"${refusedKeys.slice(-maxRefusedKeys).join()}",`
   const added = refused + (invitee && `"Invitee":"${invitee}",`)
   const lines = btoa(`${expiresAt} {${added}${atob(peeringToken).slice(1)}`).match(/.{1,64}/g)!

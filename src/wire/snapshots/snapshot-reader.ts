@@ -17,17 +17,14 @@ export const ResourceLine = z.object({
   name: z.string().max(snapshotLineLimits.nameLength),
   version: z.string().max(1024),
   value: z.unknown(),
-  /** The value in its current form. It is present only if `value` was downgraded for proxies of earlier releases. */
+  /** Replaces `value` in snapshots and caches of data format 10. */
   current: z.unknown().optional(),
   delta: Delta.optional(),
 })
 export type ResourceLine = z.infer<typeof ResourceLine>
 
-/**
- * Suffix that is appended to the peer's name in an upstream that no import allows. A proxy of an earlier release then finds no CA roots for
- * that peer, and closes the upstream's connections.
- */
-export const refusedPeerSuffix = ' (not imported)'
+/** In snapshots and caches of data format 10, this follows the peer's name in an upstream that no import allows. */
+const refusedPeerSuffix = ' (not imported)'
 
 const Sync = z.object({
   kind: z.literal('sync'),

@@ -1,9 +1,5 @@
-/**
- * Serializes the lines of a snapshot. Proxies drop fields that they do not know, so a resource that earlier releases would misread is sent
- * in two forms: unchanged in `current`, and downgraded for those releases in `value` (snapshot-downgrades.ts).
- */
+/** Serializes the lines of a snapshot. */
 import type { SnapshotLine } from '../../mesh/snapshot/snapshot.ts'
-import { downgrades, type Downgrade } from './snapshot-downgrades.ts'
 import { snapshotLineLimits } from './snapshot-reader.ts'
 
 /**
@@ -17,17 +13,8 @@ const ofOtherServices = new Set<SnapshotLine['kind']>(['endpoints', 'upstream', 
  * snapshot, including its intentions.
  */
 export function snapshotText(line: SnapshotLine): string {
-  const text = lineText(line)
+  const text = JSON.stringify(line)
   if (line.kind === 'sync' || !ofOtherServices.has(line.kind)) return `${text}\n`
   if (line.name.length > snapshotLineLimits.nameLength) return ''
   return `${Buffer.byteLength(text) < snapshotLineLimits.length ? text : JSON.stringify({ ...line, version: '', value: null })}\n`
-}
-
-function lineText(line: SnapshotLine): string {
-  if (line.kind === 'sync' || line.value === null) return JSON.stringify(line)
-  const rows: readonly Downgrade<unknown>[] = downgrades[line.kind] ?? []
-  const used = rows.filter(row => row.isUsedBy(line.value))
-  if (used.length === 0) return JSON.stringify(line)
-  const value = used.reduce<unknown>((each, row) => row.inEarlierTerms(each), line.value)
-  return JSON.stringify({ ...line, value, ...(!used.some(row => row.omitsCurrent) && { current: line.value }) })
 }

@@ -9,7 +9,7 @@ import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { tryParseJson } from '../../../lib/text/try-parse-json.ts'
 import { ProxyConfig } from '../../../mesh/catalog/service.ts'
 import { isSameName, sidecarId } from '../../../mesh/names/service-name.ts'
-import type { Capability } from '../../../wire/snapshots/proxy-capabilities.ts'
+import { isXdsClient } from '../../../wire/snapshots/proxy-capabilities.ts'
 import type { RoutePattern, ResponseOf } from '../../../wire/api/api.ts'
 import { definitionOf } from '../../operations/apps/managed-services.ts'
 import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
@@ -88,18 +88,12 @@ export async function demandConnectedSidecar(call: Call, service: string): Promi
   )
 }
 
-/** Throws if the service's sidecar on the asking node is an Envoy or runs an earlier release. */
-export async function demandCurrentSidecar(
-  call: Call,
-  service: string,
-  consequence: string,
-  needed: Capability = 'managed-apps',
-): Promise<void> {
+/** Throws if the service's sidecar on the asking node is an Envoy. */
+export async function refuseEnvoy(call: Call, service: string, consequence: string): Promise<void> {
   const own = await sidecarStreams(call, service)
-  // After a hot restart, the former process keeps its stream while it drains.
-  if (own.length === 0 || own.some(each => each.capabilities?.includes(needed))) return
+  if (own.length === 0 || own.some(each => !isXdsClient(each.capabilities))) return
   throw new MeshError(
     'conflict',
-    advised`The sidecar of ${service} is an Envoy or runs an earlier release, which ${consequence}. Nothing was changed. Restart "${isthmus`sidecar --all`}" with this release, or repeat "isthmus up".`,
+    advised`The sidecar of ${service} is an Envoy, which ${consequence}. Nothing was changed. Replace it with "${isthmus`sidecar --all`}".`,
   )
 }

@@ -229,7 +229,7 @@ export class CertificateAuthority {
     await this.#tables.reached((await this.#store.txn({ ops })).revision)
   }
 
-  /** True while leaves that an earlier release has signed may be valid. They have no marks. */
+  /** True while leaves from before format 7 may be valid. They have no marks. */
   async hasUnmarkedLeaves(): Promise<boolean> {
     return ((await readIssuance(this.#store)).issuance.unmarkedUntilMs ?? Infinity) > this.#clock.nowMs()
   }

@@ -59,9 +59,9 @@ export interface Issuance {
   lastSerial: number
   /** By root id: when the last certificate signed by the root expires, in ms since the epoch. */
   neededUntilMs: Record<string, number>
-  /** When the last leaf certificate expires. Earlier releases do not store this field. */
+  /** When the last leaf certificate expires. */
   leavesUntilMs?: number | undefined
-  /** When the last leaf of an earlier release expires, which has no marks (revocation.ts). Such a release drops this field when it signs. */
+  /** When the last leaf from before format 7 expires, which has no marks (revocation.ts). */
   unmarkedUntilMs?: number | undefined
 }
 

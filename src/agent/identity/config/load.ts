@@ -175,7 +175,7 @@ const secureSettings: Settings = {
   acl: { enabled: true, default_policy: 'deny', enable_token_persistence: true },
 }
 
-/** Earlier releases accepted any value for these keys, so an invalid value must not stop an agent with existing data from starting. */
+/** An invalid value of these keys must not stop an agent with existing data from starting. */
 const withoutMeaning: ReadonlySet<string> = new Set([
   'autopilot',
   'raft_protocol',

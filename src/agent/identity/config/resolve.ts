@@ -198,8 +198,8 @@ const advertised = {
 } as const
 
 /**
- * Drops advertise addresses that are wildcards, so that their defaults apply. This is only a warning, because earlier releases accepted
- * them.
+ * Drops advertise addresses that are wildcards, so that their defaults apply. This is only a warning, so that they
+ * stop no agent.
  */
 function withoutWildcards(file: FileConfig, warnings: string[]): FileConfig {
   const out = { ...file }

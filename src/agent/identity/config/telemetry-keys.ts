@@ -15,7 +15,7 @@ export const Telemetry = z.object({
 })
 export type Telemetry = z.infer<typeof Telemetry>
 
-/** A malformed address is only a warning, because earlier releases accepted any address. */
+/** A malformed address is only a warning, so that it stops no agent. */
 export function telemetryWarnings({ statsdAddress, dogstatsdAddr }: Telemetry): string[] {
   return Object.entries({ statsd_address: statsdAddress, dogstatsd_addr: dogstatsdAddr })
     .filter(([, address]) => address && !splitHostPort(address))

@@ -304,7 +304,7 @@ export const UnservedConfig = z.object({
   enableDebug: noted(flag, 'there are no debug endpoints', false),
   experiments: noted(texts, 'there are no experiments to choose'),
   rpc: noted(block({ enableStreaming: flag }), 'there is no RPC between servers'),
-  // This key does take effect. It is listed here so that a malformed value, which earlier releases ignored, does not stop an agent with
+  // This key does take effect. It is listed here so that a malformed value does not stop an agent with
   // data.
   unixSockets: block({ group: text, mode: z.string().regex(/^0*[0-7]{0,4}$/, 'must be octal, such as "0660"'), user: text }).optional(),
   useStreamingBackend: noted(flag, 'reads are always streamed from memory', true),

@@ -44,8 +44,8 @@ const rememberedMs = 86_400_000
 const maxForgotten = 100
 const retryMs = 15_000
 /**
- * The value of `node` in a join token for workloads. No agent can have this name, so a server of an earlier release, which ignores
- * `services`, admits no agent with such a token.
+ * The value of `node` in a join token for workloads. No agent can have this name, so such a token
+ * admits no agent.
  */
 const noNode = '<workload>'.padEnd(300)
 const makeAnother = 'create another on a server with "isthmus join-token create"'

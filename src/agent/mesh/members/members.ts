@@ -50,7 +50,7 @@ export const Member = z.object({
   leftSidecars: z.array(z.string()).optional(),
   /** The ACL tokens that the agent stores for its services and checks. */
   accessorIds: z.array(z.string()).optional(),
-  /** The digest of the CA roots that the agent last confirmed. Agents of earlier releases confirm none. */
+  /** The digest of the CA roots that the agent last confirmed. */
   roots: z.string().optional(),
   /** True after `force-leave`. The node can then no longer rejoin with its key once `reconnect_timeout` is over. */
   isForcedOut: z.boolean().optional(),

@@ -76,7 +76,7 @@ export class NodeRecords {
       const node = describe(set, from)
       checkName(node.node)
       const { tables } = this.#options
-      // Earlier builds let a catalog registration over the API erase the node's id. Such a node still belongs to this member.
+      // A stored node may lack its id. Such a node still belongs to this member.
       const isErased =
         member.name === node.node && tables.node(node.node).value?.id === '' && tables.checkOf(node.node, livenessId) !== undefined
       const reserved = boundProblem(member, node.node) ?? (isErased ? undefined : nameProblem(tables, node.node, from.id))

@@ -6,7 +6,7 @@ import { constants, type IncomingHttpHeaders, type ServerHttp2Stream } from 'nod
 import type { Duplex } from 'node:stream'
 import type { TLSSocket } from 'node:tls'
 import { MeshError } from '../../../lib/errors.ts'
-import { protocolRefusal } from '../../../lib/version.ts'
+import { isTooOld, tooOldText } from '../../../lib/version.ts'
 import { logInternalError } from '../../../lib/internal-error.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { Origin } from '../../../lib/net/origin.ts'
@@ -64,8 +64,7 @@ export class NodeStreams {
   greet(stream: ServerHttp2Stream, node: ConnectedNode | undefined): void {
     void this.#answer(stream, async () => {
       const { generation: seen, nowMs, protocol } = parsed(Generations, await readLimited(stream, nodePortLimits.joinBytes))
-      const refusal = protocolRefusal('This agent', protocol)
-      if (refusal) throw new MeshError('unsupported', refusal)
+      if (isTooOld(protocol)) throw new MeshError('unsupported', tooOldText('This agent'))
       if (node?.name) node.handlers.noteClock?.(node.name, nowMs)
       const generation = (await this.#options.generation?.()) ?? 0
       if (seen > generation && node && !this.#isReplaced) {

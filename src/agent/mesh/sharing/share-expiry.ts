@@ -87,7 +87,7 @@ export class ShareExpiry {
     await this.#recoverTerms()
   }
 
-  /** Earlier releases did not store the paths and methods of an expired share, but their audit log has them. */
+  /** Only the audit log has the paths and methods of an expired share without `beforeExpiry`. */
   async #recoverTerms(): Promise<void> {
     const { tables, configEntries, audit, logger } = this.#options
     let history: RecordedChange[] | undefined

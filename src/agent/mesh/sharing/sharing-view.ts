@@ -5,6 +5,7 @@ import type { NoteContext } from '../../../mesh/access/route-notes.ts'
 import type { IncapableProxy, Term } from '../../../mesh/authorization/called-name.ts'
 import { isExportedToPeer, terminatesTls, hasConsumer } from '../../../mesh/routing/exported.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
+import { isOutdated, isXdsClient } from '../../../wire/snapshots/proxy-capabilities.ts'
 import type { ProxyStream, ConcernedProxies } from '../../../wire/cluster/server-link.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { CheckServiceNode } from '../../../mesh/catalog/service.ts'
@@ -34,7 +35,7 @@ export function sharingView(
   const partition = tables.partitionName
   const access = new PartnerAccess(routedEntries(get, { partition, datacenter }))
   const exports = get('exported-services', partition)
-  const incapable = proxies.filter(each => each.isEnvoy || isEarlier(each))
+  const incapable = proxies.filter(each => each.isEnvoy || isBehind(each))
   const incapableProxy: IncapableProxy = ({ name, target, peer, term }) => {
     if (incapable.length === 0) return undefined
     const chain = access.entries.chain!(name)!
@@ -52,9 +53,9 @@ export function sharingView(
   return { tables, access, mayRead, incapableProxy, isExported: (service, peer) => isExportedToPeer(exports, service, peer) }
 }
 
-const isEarlier = ({ capabilities }: ProxyStream) => !capabilities?.includes('called-terms')
+const isBehind = ({ capabilities }: ProxyStream) => isOutdated(capabilities)
 
-/** The proxies on a route that are Envoys or run an earlier release. */
+/** The proxies on a route that are Envoys or have not been upgraded. */
 interface RouteProxies {
   terminating: readonly ProxyStream[]
   sidecars: readonly ProxyStream[]
@@ -64,13 +65,12 @@ interface RouteProxies {
 }
 
 function failingProxy(term: Term, { terminating, sidecars, isPassedThrough, editsRequests }: RouteProxies): ReturnType<IncapableProxy> {
-  const lacks = (proxy: ProxyStream) =>
-    isEarlier(proxy) && (term === 'jwt' || term === 'quota' || !proxy.capabilities?.includes('called-names'))
-  const earlier = (proxy: string) => ({ text: `${proxy} or its agent runs an earlier release`, refusesCalls: false })
+  const lacks = (proxy: ProxyStream) => isBehind(proxy) && (term === 'jwt' || term === 'quota' || isXdsClient(proxy.capabilities))
+  const outdated = (proxy: string) => ({ text: `${proxy} or its agent has not been upgraded`, refusesCalls: false })
   const isLeftToTarget = term === 'jwt' || term === 'quota' || isPassedThrough
   const hasEnvoyGateway = terminating.some(each => each.isEnvoy)
-  if (terminating.some(lacks)) return earlier('a mesh gateway')
-  if ((isLeftToTarget && sidecars.some(lacks)) || (hasEnvoyGateway && sidecars.some(isEarlier))) return earlier('a sidecar there')
+  if (terminating.some(lacks)) return outdated('a mesh gateway')
+  if ((isLeftToTarget && sidecars.some(lacks)) || (hasEnvoyGateway && sidecars.some(isBehind))) return outdated('a sidecar there')
   const isBeyondEnvoy = term === 'jwt' || term === 'quota' || (term === 'paths' && hasEnvoyGateway && editsRequests)
   return isBeyondEnvoy && sidecars.length > 0 ? { text: 'a sidecar there is an Envoy', refusesCalls: term === 'jwt' } : undefined
 }

@@ -64,7 +64,7 @@ export class OwnHost {
     return [...after].some(([key, each]) => each.version !== before.get(key)?.version && countIn(each) > countIn(before.get(key)))
   }
 
-  /** A server before format 7 omits the source address `host`, and so does one that has not stored the new registration yet. */
+  /** A server omits the source address `host` until it has stored the new registration. */
   #withHostSource(self: Self): Self {
     const isOmitted = self.app?.sourceAddress !== hostSource && registersHostSource(this.#tables.serviceOf(this.#node, self.proxyId))
     return self.app && isOmitted && !self.isManaged ? { ...self, app: { ...self.app, sourceAddress: hostSource } } : self

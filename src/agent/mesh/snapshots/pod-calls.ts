@@ -172,8 +172,8 @@ function nameIn({ partition }: ForeignTables, service: string, { tables }: Snaps
 }
 
 /** The endpoints of a group share one upstream, so they must agree in identity, server name and protocol. */
-function groupOf({ service, isFurther, routesByPort }: PodTarget, port: number): string {
-  return port === 0 ? service : `${service}:${port}${isFurther ? '-tcp' : ''}${routesByPort ? '' : '-by-name'}`
+function groupOf({ service, isFurther }: PodTarget, port: number): string {
+  return port === 0 ? service : `${service}:${port}${isFurther ? '-tcp' : ''}`
 }
 
 /** True if config entries configure routing for the service. Such routing overrides the Kubernetes Service's choice of endpoint. */
@@ -225,7 +225,7 @@ function formerRoute({ service, instances = [] }: ServicePort, source: ForeignTa
 function addPods(id: string, kind: 'pod' | 'port', pods: readonly RouteEndpoint[], source: ForeignTables, caller: PodCaller): string {
   const { instance, builder, context } = caller
   const { port, target } = pods[0]!
-  const { service, isFurther, routesByPort } = target!
+  const { service, isFurther } = target!
   const sni = internalSni(service, context.datacenter, context.ca.trustDomain, source.partition)
   const endpoints = pods.map(({ address, target: each }) => ({
     id: hostPort(address, each!.sidecarPort),
@@ -238,7 +238,7 @@ function addPods(id: string, kind: 'pod' | 'port', pods: readonly RouteEndpoint[
     id,
     service,
     partition: source.partition,
-    sni: routesByPort ? podSni(port, kind, sni) : sni,
+    sni: podSni(port, kind, sni),
     protocol: isFurther ? 'tcp' : builder.read(source.protocol(service)),
     endpoints,
   }

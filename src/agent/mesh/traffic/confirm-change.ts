@@ -7,6 +7,7 @@ import { nodeMaintenanceId, serviceMaintenancePrefix } from '../../../mesh/catal
 import { clientOnlyService } from '../../../mesh/catalog/client-only.ts'
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 import { isHostOfUp, isManaged } from '../../../mesh/catalog/single-host.ts'
+import { tooOldText } from '../../../lib/version.ts'
 import { relayedProcess } from '../../../wire/proxies/internal-api.ts'
 import { ProxyStreams, serverApi, type ConcernedProxies, type ProxyStream } from '../../../wire/cluster/server-link.ts'
 import { proxyKey, type RefusedProxy } from '../../../wire/proxies/traffic-report.ts'
@@ -45,7 +46,7 @@ export interface Unconfirmed extends OpenAccess {
   proxy?: Pick<RefusedProxy, 'kind' | 'service'>
 }
 
-type Reason = 'overdue' | 'unable' | 'refused' | 'absent' | 'down' | 'cutOff' | 'left' | 'detached' | 'stopped' | 'staleCache'
+type Reason = 'overdue' | 'unable' | 'refused' | 'tooOld' | 'absent' | 'down' | 'cutOff' | 'left' | 'detached' | 'stopped' | 'staleCache'
 
 /** The record of a client-only sidecar that has just exited is deleted within this time. */
 const exitMs = 1500
@@ -58,7 +59,8 @@ const reasons: Record<Reason, (node: string, id: string) => [text: string, advic
     'is connected, but has not confirmed the change',
     'It may be frozen or cut off, or have rejected its configuration: read its log, or stop it.',
   ],
-  unable: () => ['is connected, but it or its agent is of a release that cannot confirm', 'Upgrade both.'],
+  unable: () => ['is connected, but sends no confirmations', 'Read its log.'],
+  tooOld: () => ['is refused, so it follows its last rules', tooOldText('It or its agent')],
   refused: () => [
     'runs, but its token is refused, so it confirms nothing and may follow its last rules',
     'Give it a valid token, or stop it.',
@@ -193,7 +195,8 @@ export async function confirmChange(
     if (applies(proxy)) note(proxy, isProxyNode(node) || isCutOff(node.node) ? 'cutOff' : isDown({ service, checks }) ? 'down' : 'absent')
   }
   // Skip proxies whose node is gone: an evicted proxy may retry forever.
-  for (const proxy of heard.refused) if (tables.node(proxy.node).value || found.has(keyOf(proxy))) note(proxy, 'refused')
+  for (const proxy of heard.refused)
+    if (tables.node(proxy.node).value || found.has(keyOf(proxy))) note(proxy, proxy.isTooOld ? 'tooOld' : 'refused')
   for (const state of ['confirmed', 'unable'] as const) for (const stream of heard.streams) if (stream.state === state) note(stream, state)
   for (const stream of heard.streams) if (stream.hasStaleCache) note(stream, 'staleCache')
   for (const stream of heard.streams)

@@ -7,7 +7,7 @@ import { LRUCache } from 'lru-cache'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { snapshotHeartbeatMs } from '../../../wire/proxies/internal-api.ts'
 import type { HeardProxies, TrafficAsk, TrafficReport } from '../../../wire/proxies/traffic-report.ts'
-import { ownCapabilities, type Capabilities, type Capability } from '../../../wire/snapshots/proxy-capabilities.ts'
+import { ownCapabilities, type Capabilities } from '../../../wire/snapshots/proxy-capabilities.ts'
 
 export const keptReportLimits = {
   watchMs: 30_000,
@@ -150,24 +150,18 @@ export class ProxyReports {
 
   /** Returns only what is known without reports, and asks for none. */
   streams(): HeardProxies {
-    const groups = new Map<string, { names: Capability[]; proxies: string[] }>()
+    const groups = new Map<string, { names: string[]; proxies: string[] }>()
     for (const [proxy, streams] of this.#streams)
       for (const [...names] of streams) {
         if (!groups.has(names.join())) groups.set(names.join(), { names, proxies: [] })
         groups.get(names.join())!.proxies.push(proxy)
       }
-    const capabilities = [...groups.values()]
-    const proxiesBy = (name: Capability, has: boolean) =>
-      capabilities.flatMap(each => (each.names.includes(name) === has ? each.proxies : []))
     return {
       complete: false,
       reports: [],
       following: [...this.#streams.keys()],
       signed: [...this.#signed],
-      capabilities,
-      outdated: proxiesBy('quotas', false),
-      envoys: proxiesBy('envoy', true),
-      lackingAppSettings: proxiesBy('app-settings', false),
+      capabilities: [...groups.values()],
     }
   }
 

@@ -1,5 +1,5 @@
 /**
- * Tracks, in memory only, the proxies whose ACL token this server has recently refused. An entry is created only for a proxy that is in the
+ * Tracks, in memory only, the proxies whose ACL token or release this server has recently refused. An entry is created only for a proxy that is in the
  * catalog or on a joined agent. It lasts while the proxy keeps retrying, even after its unresponsive node was removed.
  */
 import { LRUCache } from 'lru-cache'
@@ -27,9 +27,18 @@ export class RefusedProxies {
     this.#clock = clock
   }
 
-  note(askedAs: string, node: string, registered: NodeService | undefined): void {
+  note(askedAs: string, node: string, registered: NodeService | undefined, isTooOld = false): void {
     const proxy = registered?.kind ? proxyNames(node, registered) : this.#refused.get(askedAs)?.proxy
-    if (proxy) this.#refused.set(askedAs, { proxy, untilMs: this.#clock.monotonicMs() + refusalLimits.keptMs })
+    if (proxy)
+      this.#refused.set(askedAs, {
+        proxy: { ...proxy, isTooOld: isTooOld || undefined },
+        untilMs: this.#clock.monotonicMs() + refusalLimits.keptMs,
+      })
+  }
+
+  isTooOld(askedAs: string): boolean {
+    const found = this.#refused.get(askedAs)
+    return found?.proxy.isTooOld === true && found.untilMs > this.#clock.monotonicMs()
   }
 
   /** Records that a node's agent runs this proxy, but that its token may not register it. */

@@ -185,6 +185,7 @@ function proxyRow(
     ...names,
     state,
     isRefused,
+    ...(isRefused && known.refused?.isTooOld && { isTooOld: true }),
     isAgentLost,
     ...(isAgentLost && isProxyNode(instance.node) && { isOwnNode: true }),
     // Behind a load balancer, the reports may arrive at another server than the stream.
@@ -218,10 +219,7 @@ function serviceRows(
       targets.add(each, report)
       // Skip mesh gateways, because they forward calls that a sidecar has already counted.
       if (kind !== 'sidecar' || each.partition) continue
-      const peer = each.peer || entryOf(redirects, each.service, () => redirectOf(each.service, tables))
-      // A proxy of an earlier release does not say who served its calls. Only those of a redirect can then be attributed.
-      const isAttributed = report.countsServed && each.peer === ''
-      for (const served of isAttributed ? (each.servedBy ?? []) : [{ ...each, peer }])
+      for (const served of each.peer === '' ? (each.servedBy ?? []) : [each])
         if (served.peer !== '') entryOf(toPeers, served.peer, () => new RateSum()).add(served, report)
     }
   }

@@ -5,7 +5,7 @@
 import type { Clock } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { previousRelease, protocolRefusal } from '../../../lib/version.ts'
+import { isTooOld, previousRelease, tooOldText } from '../../../lib/version.ts'
 import type { SharedFormat } from '../../state/store/shared-format.ts'
 import { PeriodicTask } from '../../state/lib/periodic-task.ts'
 import type { ServerRecord, ServerTable } from './server-table.ts'
@@ -29,10 +29,8 @@ const lateWriteMs = 10_000
 
 /** Throws if a live server is too old to run beside this one. Otherwise raises the format of the data, so that no such server can return. */
 export async function refuseOldServers(table: ServerTable, own: ServerRecord, format: Pick<SharedFormat, 'raise'>): Promise<void> {
-  for (const { id, node, dataFormat } of table.list().value) {
-    const refusal = id === own.id ? undefined : protocolRefusal(`The server ${node}`, dataFormat)
-    if (refusal) throw new MeshError('unsupported', refusal)
-  }
+  const old = table.list().value.find(each => each.id !== own.id && isTooOld(each.dataFormat))
+  if (old) throw new MeshError('unsupported', tooOldText(`The server ${old.node}`))
   await format.raise(Math.min(previousRelease.protocol, own.dataFormat))
 }
 

@@ -54,7 +54,7 @@ const words = texts
   .refine(all => all.length > 0, 'write a value')
   .refine(all => !all.some(each => /[\s;]/.test(each)), listAdvice)
   .refine(all => !all.some(each => /[\uff01-\uff5e]/.test(each)), 'replace the full-width characters by ordinary ones')
-// A path may contain these characters, and splitting it would widen a share that an earlier release has applied.
+// A path may contain these characters, and splitting it would widen a share that is already applied.
 const paths = texts.refine(all => !all.some(each => /[,;\s]\//.test(each)), listAdvice)
 
 /** Matches an expiry as people write it, such as `30d`, `1h30m`, `2 weeks`, `30` or `2027-01-31`. */

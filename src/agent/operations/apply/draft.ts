@@ -85,7 +85,7 @@ export class Draft {
   }
 
   /**
-   * True if an item that leaves `file` starts anew when it is listed again, which released builds have promised for a single file.
+   * True if an item that leaves `file` starts anew when it is listed again, as the manual promises for a single file.
    * `lists` tests the record of another host.
    */
   releases(file: string | undefined, lists: (other: Applied) => boolean): boolean {

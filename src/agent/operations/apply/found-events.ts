@@ -1,6 +1,6 @@
 /**
- * Reports what the records of the hosts show, and the histories (mesh/apply/history.ts) lack. `config write` and the servers of format 9
- * close items and set expiries without a history.
+ * Reports what the records of the hosts show, and the histories (mesh/apply/history.ts) lack. `config write`
+ * closes items and sets expiries without a history.
  */
 import { type Applied, importTargets, partsOfShareKey } from '../../../mesh/apply/applied-files.ts'
 import { type History, endOf, expiriesOf, isBarred, isWithdrawn, memberCaller } from '../../../mesh/apply/history.ts'

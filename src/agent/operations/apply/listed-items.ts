@@ -82,7 +82,7 @@ export function listedItems(files: readonly ListedFile[], appliedDigest: (app: s
   }
 }
 
-/** Records of a17ccfc have this digest too, so the order of the fields must stay. */
+/** Records of format 8 have this digest too, so the order of the fields must stay. */
 function digestOf({ URL, CA, ServerName, HostHeader, SourceAddress, ForwardCerts }: AppSettings): string {
   return createHash('sha256').update(JSON.stringify({ URL, CA, ServerName, HostHeader, SourceAddress, ForwardCerts })).digest('base64url')
 }

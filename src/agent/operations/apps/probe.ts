@@ -51,18 +51,11 @@ function tlsRefusal({ kind, text }: TlsFault, { address, tls }: AppTarget, { url
   return refusal(`A sidecar cannot call ${url}`, `${text} ${appTlsAdvice(kind, address, tls!)}`)
 }
 
-export interface Probed {
-  warnings: string[]
-  /** True if the app's certificate passes only because it is pinned. */
-  needsPin?: boolean
-}
-
-/** Throws if the app is refused. `host` is the Host that the sidecar will send, if it sets one. */
-export async function probeApp(app: AppTarget, url: AppUrl, host: string | undefined): Promise<Probed> {
+/** Returns warnings, or throws if the app is refused. `host` is the Host that the sidecar will send, if it sets one. */
+export async function probeApp(app: AppTarget, url: AppUrl, host: string | undefined): Promise<string[]> {
   const dialed = await dial(app)
   if (!dialed.ok) throw await explainFailure(dialed, app, url)
-  const needsPin = (dialed.stream as Partial<TLSSocket>).authorized === false
-  return { needsPin, warnings: await probeProtocol(dialed.stream, app, url, host) }
+  return probeProtocol(dialed.stream, app, url, host)
 }
 
 async function probeProtocol(socket: Socket, app: AppTarget, url: AppUrl, host: string | undefined): Promise<string[]> {

@@ -81,7 +81,7 @@ export class CallEvidence {
     const traffic = this.#services.get(nameKey(service))?.traffic
     if (traffic?.kind === 'mesh-gateway') return succeeds(traffic)
     const side = sideOf(problem)
-    // The rates cannot tell the connection of a failed HTTP call from a successful TCP call, so they serve only for earlier releases.
+    // The rates cannot tell the connection of a failed HTTP call from a successful TCP call, so they serve only without outcomes.
     if (side !== 'caller' && this.#services.get(nameKey(service))?.reports?.some(each => each.outcomes))
       return this.#outcomesOf(problem).some(({ succeededMs = Infinity }) => succeededMs <= recentMs)
     if (side === 'upstream') return succeeds(traffic?.upstreams.find(each => shown(each) === destination))

@@ -1,11 +1,9 @@
-/** Reports settings that some connected proxies cannot apply, because they are Envoys or run an earlier release. */
+/** Reports settings that some connected proxies cannot apply, because they are Envoys or have not been upgraded. */
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
-import { mayReadEntry } from '../../../mesh/acl/entry-permissions.ts'
 import { allowedOrigins, registeredUrl } from '../../../mesh/catalog/managed-service.ts'
 import { customLogNote, envoyOverridesNote, hasCustomLog } from '../../../mesh/config/envoy-limits.ts'
 import { limitOfPeer, type Quota } from '../../../mesh/config/quotas.ts'
-import { hostSource, sidecarSourceAddress, sourceAddressKey, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
-import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
+import { hostSource, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { importedHosts } from '../../../mesh/authorization/imports.ts'
 import { limitedBy } from '../../../mesh/authorization/permission.ts'
 import { isHttpLike } from '../../../mesh/config/protocol.ts'
@@ -19,7 +17,7 @@ import { isOpenToPartners, localPartnerProblem } from '../../mesh/sharing/local-
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { type ServingProxy, forgedPartnerNote } from './forged-partner.ts'
 import type { Found } from './problems.ts'
-import { lacksHostSource, streamCapabilities, type Capabilities, type Capability } from '../../../wire/snapshots/proxy-capabilities.ts'
+import { isOutdated, lacksHostSource, streamCapabilities, type Capabilities } from '../../../wire/snapshots/proxy-capabilities.ts'
 import { problemOf } from './unenforced-problems.ts'
 
 interface Rule {
@@ -31,10 +29,7 @@ interface Rule {
   isOnce?: boolean
 }
 
-const lacks = (name: Capability) => (capabilities: Capabilities) => !capabilities.has(name)
 const runsEnvoy = (capabilities: Capabilities) => capabilities.has('envoy')
-const earlier = ({ service }: NodeService) => `an instance of ${service} or its client agent runs an earlier release`
-const outdated = (where: string, text: string) => problemOf(where, { text, advice: 'upgrade and restart both' })
 const firstHost = (tables: Tables) => importedHosts(tables.configEntries('imported-services').value)[0]
 
 /** A limitation of Envoy is only a warning, because no configured restriction is violated. */
@@ -47,9 +42,8 @@ function envoyLimit(advice: string, textOf: (proxy: NodeService, tables: Tables)
 }
 
 const rules: Rule[] = [
-  { affects: capabilities => lacks('partner-bounds')(capabilities) && !runsEnvoy(capabilities), find: outdatedProxy },
-  { affects: lacks('quotas'), find: (proxy, tables) => skippedQuota(proxy, tables, false) },
-  { affects: runsEnvoy, find: (proxy, tables) => skippedQuota(proxy, tables, true) },
+  { affects: isOutdated, find: outdatedProxy },
+  { affects: runsEnvoy, find: skippedQuota },
   envoyLimit('Use a proxy of isthmus for exported services, or start Envoy with a shorter --drain-time-s.', (proxy, tables) => {
     const exports = tables.configEntry('exported-services', tables.partitionName).value
     const isShared = servicesOf(proxy, tables).some(
@@ -66,14 +60,10 @@ const rules: Rule[] = [
     const host = kind === 'connect-proxy' && firstHost(tables)?.host
     return host && `it serves no DNS, so imported hosts such as ${host} are not enforced, and its app resolves them outside the mesh`
   }),
-  { affects: lacks('request-normalization'), find: skippedNormalization },
-  { affects: lacks('request-overrides'), find: skippedOverrides },
-  { affects: lacks('app-settings'), find: skippedSourceAddress },
-  { affects: lacks('app-settings'), find: skippedHostHeader },
-  { affects: lacks('imported-hosts'), find: skippedHosts, isOnce: true },
+  { affects: runsEnvoy, find: skippedOverrides },
   { affects: lacksHostSource, find: closedSidecar },
-  { affects: lacks('managed-apps'), find: unservedApp },
-  { affects: capabilities => lacks('partner-header')(capabilities) || runsEnvoy(capabilities), find: forgedPartner },
+  { affects: runsEnvoy, find: unservedApp },
+  { affects: runsEnvoy, find: forgedPartner },
 ]
 
 export function* capabilityProblems(scene: TrafficScene, by: Authorizer, isTemporary: boolean): Generator<Found> {
@@ -103,7 +93,7 @@ function outdatedProxy(proxy: NodeService): Found {
   return {
     kind: 'not-enforced',
     severity: 'critical',
-    text: `Partners may reach more than was shared, because ${earlier(proxy)}.`,
+    text: `Partners may reach more than was shared, because an instance of ${proxy.service} or its agent has not been upgraded.`,
     advice: 'Upgrade and restart both; on a host of "isthmus up", repeat that command.',
   }
 }
@@ -126,8 +116,8 @@ function unservedApp({ service, proxy }: NodeService): Found | undefined {
   return {
     kind: 'not-enforced',
     severity: 'critical',
-    text: `An instance of ${service} is an Envoy or runs an earlier release, so ${isGuarded ? 'foreign web pages can use its ports' : 'it cannot reach its https:// app'}.`,
-    advice: 'Run a current sidecar of isthmus; on a host of "isthmus up", repeat that command.',
+    text: `An instance of ${service} is an Envoy, so ${isGuarded ? 'foreign web pages can use its ports' : 'it cannot reach its https:// app'}.`,
+    advice: 'Run a sidecar of isthmus.',
   }
 }
 
@@ -141,14 +131,7 @@ function forgedPartner(proxy: NodeService, tables: Tables, by: Authorizer, servi
   return note && { kind: 'not-enforced', ...note }
 }
 
-function skippedNormalization({ service, kind, proxy }: NodeService, tables: Tables): Found | undefined {
-  const hasRequests =
-    kind === 'terminating-gateway' || (kind === 'connect-proxy' && isHttpLike(tables.protocol(proxy.destinationServiceName ?? '').value))
-  if (!hasRequests || !tables.configEntry('mesh', 'mesh').value?.http?.incoming?.requestNormalization) return undefined
-  return outdated('mesh/mesh', `earlier releases ignore RequestNormalization, and an instance of ${service} or its client agent runs one`)
-}
-
-function skippedOverrides(proxy: NodeService, tables: Tables, by: Authorizer, { capabilities }: ServingProxy): Found | undefined {
+function skippedOverrides(proxy: NodeService, tables: Tables, by: Authorizer): Found | undefined {
   const service = servicesOf(proxy, tables).find(
     each =>
       by.allows('intention', 'read', each) &&
@@ -156,10 +139,8 @@ function skippedOverrides(proxy: NodeService, tables: Tables, by: Authorizer, { 
       entriesTo(tables, each).value.some(entry => entry.sources.some(source => limitedBy(source.permissions))),
   )
   if (service === undefined) return undefined
-  const [cause, advice] = capabilities.has('envoy')
-    ? [envoyOverridesNote, 'If the app obeys such headers, use a proxy of isthmus.']
-    : [`${earlier(proxy)}, which ignores headers that replace them, such as Destination`, 'Upgrade and restart both.']
-  return { kind: 'not-enforced', text: `The intentions of ${service} limit paths or methods, but ${cause}.`, advice }
+  const advice = 'If the app obeys such headers, use a proxy of isthmus.'
+  return { kind: 'not-enforced', text: `The intentions of ${service} limit paths or methods, but ${envoyOverridesNote}.`, advice }
 }
 
 function sourceAddressIn(tables: Tables, sidecar: NodeService): string | undefined {
@@ -173,27 +154,8 @@ function closedSidecar(sidecar: NodeService, tables: Tables): Found | undefined 
     kind: 'not-enforced',
     severity: 'critical',
     text: `An instance of ${sidecar.service} refuses all callers, because it cannot apply the source address "host".`,
-    advice: 'Run a current sidecar of isthmus on Linux, with a current agent, or set the source address 127.0.0.6.',
+    advice: 'Run a sidecar of isthmus on Linux, or set the source address 127.0.0.6.',
   }
-}
-
-function skippedSourceAddress(proxy: NodeService, tables: Tables): Found | undefined {
-  const text = `${earlier(proxy)}, which ignores ${sourceAddressKey}, so the app sees callers as 127.0.0.1`
-  return sourceAddressIn(tables, proxy)?.startsWith('127.') ? outdated(`the registration of ${proxy.service}`, text) : undefined
-}
-
-function skippedHostHeader(proxy: NodeService, tables: Tables, by: Authorizer): Found | undefined {
-  const service = servicesOf(proxy, tables).find(
-    each => hostHeaderOf(tables.configEntry('service-defaults', each).value) && by.allows('service', 'read', each),
-  )
-  if (service === undefined) return undefined
-  return { kind: 'not-enforced', text: `The Host header of ${service} is not set: ${earlier(proxy)}.`, advice: 'Upgrade and restart both.' }
-}
-
-function skippedHosts(proxy: NodeService, tables: Tables, by: Authorizer): Found | undefined {
-  const imported = proxy.kind === 'connect-proxy' && firstHost(tables)
-  if (!imported || !mayReadEntry(by, 'imported-services', imported.peer)) return undefined
-  return outdated(`imported-services/${imported.peer}`, `${earlier(proxy)}, so its app resolves imported hosts outside the mesh`)
 }
 
 function servicesOf({ service, proxy }: NodeService, tables: Tables): string[] {
@@ -201,21 +163,20 @@ function servicesOf({ service, proxy }: NodeService, tables: Tables): string[] {
   return tables.configEntry('terminating-gateway', service).value?.services?.map(each => each.name) ?? []
 }
 
-function skippedQuota(proxy: NodeService, tables: Tables, isEnvoy: boolean): Found | undefined {
-  const where = entryWithQuota(proxy, tables, isEnvoy)
-  if (where === undefined) return undefined
-  const text = `${isEnvoy ? `an instance of ${proxy.service} is an Envoy` : earlier(proxy)}, which ignores these limits`
-  return isEnvoy ? problemOf(where, { text, advice: 'replace it with a proxy of isthmus' }) : outdated(where, text)
+function skippedQuota(proxy: NodeService, tables: Tables): Found | undefined {
+  const where = entryWithQuota(proxy, tables)
+  const text = `an instance of ${proxy.service} is an Envoy, which ignores these limits`
+  return where === undefined ? undefined : problemOf(where, { text, advice: 'replace it with a proxy of isthmus' })
 }
 
-/** Returns the name of the first config entry with a rate or connection limit that this proxy cannot enforce. */
-function entryWithQuota(instance: NodeService, tables: Tables, isEnvoy: boolean): string | undefined {
+/** Returns the name of the first config entry with a rate or connection limit that this Envoy cannot enforce. */
+function entryWithQuota(instance: NodeService, tables: Tables): string | undefined {
   const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
   if (instance.kind === 'mesh-gateway')
     return peerLimits?.some(each => each.maxConnections || each.bytesPerSecond) ? 'mesh/mesh' : undefined
   const config = { ...tables.configEntry('proxy-defaults', 'global').value?.config, ...instance.proxy.config }
   for (const service of servicesOf(instance, tables)) {
-    const hasRequests = isEnvoy && isHttpLike(tables.protocol(service).value)
+    const hasRequests = isHttpLike(tables.protocol(service).value)
     // Envoy's rate limits for callers, peers and routes are in the route table, which a custom public listener does not use.
     const hasRates = hasRequests && !config['envoy_public_listener_json']
     const isSkipped = (quota: Quota | undefined) => quota?.maxConcurrentRequests || (quota?.requestsPerSecond && !hasRates)

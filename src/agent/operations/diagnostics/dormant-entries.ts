@@ -1,5 +1,5 @@
 /**
- * Reports settings for transparent proxying that have no effect: config entries stored by an earlier release, which apply only after they
+ * Reports settings for transparent proxying that have no effect: config entries from before format 5, which apply only after they
  * are written again, and `DialedDirectly` for an instance whose address is unverified.
  */
 import { advised, isthmus } from '../../../lib/text/advice.ts'
@@ -19,7 +19,7 @@ export function* dormantProblems(tables: Tables, by: Authorizer): Generator<Foun
     yield {
       kind: 'entry-dormant',
       severity: 'warning',
-      text: `The settings for transparent proxying in ${entry.kind}/${name} have no effect, because an earlier release stored them.`,
+      text: `The settings for transparent proxying in ${entry.kind}/${name} have no effect, because they were stored before data format 5.`,
       advice: advised`Review them, then apply them: ${isthmus`config read --kind ${entry.kind} --name ${name}`} | ${isthmus`config write -`}`,
     }
   }

@@ -140,7 +140,7 @@ function hasImportEnded(applied: Applied, open: OpenItems, target: string): bool
 
 function differs(share: OpenShare, { terms, ttl, stored }: AppliedShare): boolean {
   if (terms) return !hasTerms(share, terms, ttl)
-  // A record of a17ccfc has only this text, until the file is applied again.
+  // A record of format 8 has only this text, until the file is applied again.
   const { paths, methods, limits } = share.terms ?? { paths: 'other rules' }
   return stored !== undefined && stored !== [paths, methods, quotaText(limits), share.expiresAt && 'expires'].join('|')
 }

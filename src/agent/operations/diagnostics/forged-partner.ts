@@ -22,7 +22,6 @@ export function forgedPartnerNote(
     text: `Callers can forge ${partnerHeader} at ${service}: its proxy on ${node} ${cause}.`,
     advice: `If the app relies on that header, ${advice}.`,
   })
-  if (!capabilities.has('partner-header')) return note('or its agent runs an earlier release', 'upgrade and restart both')
   if (!capabilities.has('envoy')) return undefined
   const config = { ...tables.configEntry('proxy-defaults', 'global').value?.config, ...proxy.proxy.config }
   if (config['envoy_public_listener_json']) return note('is an Envoy with a custom listener', 'use a proxy of isthmus')

@@ -113,7 +113,6 @@ interface Gateway {
   node: string
   service: string
   isEnvoy: boolean
-  isEarlier: boolean
   /** One report from each worker process. */
   reports: GuestsReport[]
 }
@@ -127,8 +126,7 @@ function gatewaysOf({ tables, heard }: TrafficScene): Gateway[] {
     const reports = [...new Map(all.map(({ report }) => [report.process, report.guests])).values()]
     const streams = capabilities.get(key) ?? []
     const isEnvoy = streams.some(each => each.has('envoy'))
-    const isEarlier = !isEnvoy && (reports.includes(undefined) || streams.some(each => !each.has('quotas')))
-    return { key, node, service, isEnvoy, isEarlier, reports: reports.filter(each => each !== undefined) }
+    return { key, node, service, isEnvoy, reports: reports.filter(each => each !== undefined) }
   })
 }
 
@@ -152,12 +150,11 @@ function* ofEntrance(tables: Tables, gateways: Gateway[], who: string, namesServ
       ...unserved('no mesh gateway is registered', advised`Start one: ${isthmus`gateway --address HOST:PORT`}`),
       kind: 'gateway-down',
     }
-  const severity = gateways.every(each => each.isEnvoy || each.isEarlier) ? 'critical' : 'warning'
-  for (const [some, what, advice] of [
-    [gateways.filter(each => each.isEnvoy), 'is an Envoy', advised`Replace it with: ${isthmus`gateway --address HOST:PORT`}`],
-    [gateways.filter(each => each.isEarlier), 'or its client agent runs an earlier release', 'Upgrade and restart both.'],
-  ] as const)
-    if (some.length > 0) yield { ...unserved(`the mesh gateway on ${nodesOf(some)} ${what}, which serves no guests`, advice), severity }
+  const severity = gateways.every(each => each.isEnvoy) ? 'critical' : 'warning'
+  const envoys = gateways.filter(each => each.isEnvoy)
+  const advice = advised`Replace it with: ${isthmus`gateway --address HOST:PORT`}`
+  if (envoys.length > 0)
+    yield { ...unserved(`the mesh gateway on ${nodesOf(envoys)} is an Envoy, which serves no guests`, advice), severity }
 }
 
 /** Reports problems with the certificate file that gateways present to guests. Gateways with the same fault are listed in one problem. */
@@ -193,7 +190,7 @@ export function certificateFileReports(
   if (!domain || !files) return { unreported: [], problems: [] }
   const settings = guestSettingsKey(domain, files.certificate, files.privateKey)
   const gateways = gatewaysOf(scene)
-    .filter(each => !each.isEnvoy && !each.isEarlier)
+    .filter(each => !each.isEnvoy)
     .map(each => (isReadable(each, by) ? each : { ...each, node: 'a node that this token cannot read' }))
   const hasReported = ({ reports }: Gateway) => reports.length > 0 && reports.every(each => each.certificate?.settings === settings)
   const problems = [...ofPresented(gateways.filter(hasReported), 'guests', scene.nowMs)]

@@ -1,6 +1,7 @@
 /** Says in plain words what is wrong in the rows of a traffic summary. The alert rules in examples/monitoring have the same thresholds. */
 import { compareText } from '../../../lib/collections/order.ts'
 import { type AdviceText, advised, commandsIn, isthmus, plainText } from '../../../lib/text/advice.ts'
+import { tooOldText } from '../../../lib/version.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { importCommand } from '../../../mesh/authorization/imports.ts'
 import { faultFractions, explainFailures, ownerName } from '../../../mesh/explain/explain-failures.ts'
@@ -91,7 +92,15 @@ function* ofProxies(
   { isNodeOfUp }: ClusterFacts,
 ): Generator<Found> {
   const proxy = kind === 'sidecar' && !proxies[0]!.isGateway ? `sidecar of ${service}` : `gateway ${service}`
-  const refused = proxies.filter(({ isRefused }) => isRefused)
+  const old = proxies.filter(each => each.isTooOld)
+  if (old.length > 0)
+    yield {
+      kind: 'not-enforced',
+      severity: 'critical',
+      text: `The ${proxy} on ${nodesOf(old)} is refused, and follows its last rules until its certificate expires.`,
+      advice: tooOldText('It or its agent'),
+    }
+  const refused = proxies.filter(each => each.isRefused && !each.isTooOld)
   if (refused.length > 0) {
     yield {
       kind: 'token-refused',
@@ -263,7 +272,7 @@ function* ofUpstreams(
     const { requests, connections } = each
     const known = failures.upstreams.get(destination)!
     const { only, denials, failovers } = known.targets
-    // Proxies of earlier releases report no target, so fall back to the upstream's own peer or partition.
+    // Without a reported target, use the upstream's own peer or partition.
     const owner = only ?? { partition: each.partition, peer: each.partition ? '' : each.peer || (redirects.get(each.service) ?? '') }
     const { peer, partition } = owner
     const calls =

@@ -1,5 +1,5 @@
 /**
- * Reports stored restrictions that no proxy enforces. They were written by an earlier release, restored from a backup, or left behind by a
+ * Reports stored restrictions that no proxy enforces. They were migrated, restored from a backup, or left behind by a
  * deletion. Also reports the restrictions that some node has not confirmed.
  */
 import { withCommands } from '../../../lib/text/advice.ts'

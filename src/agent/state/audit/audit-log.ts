@@ -49,7 +49,7 @@ export class AuditLog {
     await forEachInSlices(newestFirst, ({ value, ID, Index }) => {
       const record = found.length < limit && StoredRecord.safeParse(JSON.parse(Buffer.from(value).toString())).data
       if (!record || (kind !== '' && record.Kind !== kind) || (name !== '' && !isSameName(record.Name, name))) return
-      // Earlier releases recorded only the request.
+      // A stored record may have only the request.
       const { Request } = record.Actor
       if (mayRead(by, record)) found.push({ ID, Index, Operation: Request && operationOf(Request), ...record })
     })

@@ -17,7 +17,7 @@ export interface HistoryWrites {
   isComplete: boolean
 }
 
-/** Throws if a file would open a caller that has ended. Its plan may be older than the revocation, or may be that of an earlier release. */
+/** Throws if a file would open a caller that has ended. Its plan may be older than the revocation. */
 export function historyWrites(events: readonly HistoryEvent[], tables: Tables): HistoryWrites {
   const writes: HistoryWrites = { ops: [], compare: [], isComplete: true }
   for (const [id, own] of groupBy(events, each => each.id)) {

@@ -38,7 +38,6 @@ export const migrations: readonly Migration[] = [
   { format: 9, about: 'imports from all peers, and origins of imports', entry: entry => entry },
   // An imported service without keys is called through its gateways, until the peer sends it again.
   { format: 10, about: "keys of peers' instances, and sameness groups", entry: entry => entry },
-  // Earlier builds would serve a held peering, and would give a deleted peer's shares to another cluster.
   { format: partnersFormat, about: "the clusters behind peers' names, and the causes of checks", entry: migrateCheck },
 ]
 

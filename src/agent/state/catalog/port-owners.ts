@@ -42,7 +42,7 @@ export class PortOwners {
   async choose(port: Upstream, busy: ReadonlySet<number>): Promise<number> {
     const { entries } = await this.#store.list(keys.portOwner(''))
     const owners = new Map(entries.map(entry => [Number(entry.key.slice(keys.portOwner('').length)), ownerIn(entry)]))
-    // A port that an earlier release has opened gets its record only when it moves or closes.
+    // A port from before format 8 gets its record only when it moves or closes.
     for (const { service } of managedSidecars(hostService, this.#tables))
       for (const open of service.proxy.upstreams ?? []) if (portTarget(open) !== portTarget(port)) owners.set(open.localBindPort!, several)
     const wanted = this.#ownerOf(port)

@@ -34,7 +34,7 @@ interface Holder {
   takenAtMs: number
   /** Distinguishes two locks of one process. */
   nonce: string
-  /** Identifies the file of the holder's liveness socket. Undefined if it has none, as in locks of earlier releases. */
+  /** Identifies the file of the holder's liveness socket. Undefined if it has none. */
   lifeSocket?: string
 }
 

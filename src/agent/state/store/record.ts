@@ -17,8 +17,7 @@ export interface CheckedRecord extends StoredRecord {
 
 /**
  * Number of bytes before the lease id: the checksum, two revisions of 48 bits, and the length of the id. Formats before 6 have two float64
- * revisions in place of the first three fields. The value has the same offset in both layouts, because earlier builds read secrets before
- * they refuse the format.
+ * revisions in place of the first three fields. The value has the same offset in both layouts.
  */
 const head = 17
 export const checksumBytes = 4

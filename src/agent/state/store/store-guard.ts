@@ -51,7 +51,7 @@ export class StoreGuard {
     const expected = this.#count.read()
     const found = statSync(this.#path, { throwIfNoEntry: false })
     if (!found?.size) {
-      // Earlier releases wrote no commit count, so any existing file shows that there was a store.
+      // A store may have no commit count, so any existing file shows that there was a store.
       const hasExisted = expected === undefined ? found !== undefined || existsSync(this.#lockPath) : expected > 0
       if (hasExisted) throw new Damage(`data.mdb is ${found ? 'empty' : 'missing'}, although this directory had a store`)
       if (expected === undefined) this.#count.create(0)

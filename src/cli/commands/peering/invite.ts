@@ -121,12 +121,7 @@ export async function accept(
     )
   const path = apiPath('/v1/peering/*', name)
   const body = { PeerName: name, PeeringToken: invitation.peeringToken, InvitedAs: invitedAs }
-  const establish = (Inherit?: boolean) => client.json('POST', '/v1/peering/establish', { body: { ...body, Inherit } })
-  // An agent of 0.5.0 holds no peering, and refuses the field before it uses the invitation.
-  const established = establish(renew).catch((error: unknown) => {
-    if (!renew || statusOf(error) !== 400) throw error
-    return establish()
-  })
+  const established = client.json('POST', '/v1/peering/establish', { body: { ...body, Inherit: renew } })
   const { Warnings, Commands, OtherName, IsHeld } = await established.catch(async (error: unknown) => {
     if (!isKnown && !(await isMissing(client, path))) await client.call('DELETE', path).then(() => poll(() => isMissing(client, path)))
     // The confirmation of that clean-up would read as a success.

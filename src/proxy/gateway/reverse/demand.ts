@@ -9,7 +9,7 @@ import { reverseLimits } from './limits.ts'
 export type Demand = 'quiet' | 'light' | 'full'
 
 export interface DemandFacts {
-  /** Earlier releases of the peer do not wait for a session, so their links are never quiet. */
+  /** The links of a peer that does not wait for a session are never quiet. */
   peerWaits: boolean
   ageMs: number
   hasCalls: boolean

@@ -21,7 +21,7 @@ export const sessionProtocol = 'isthmus-reverse/1'
 export const probeProtocol = 'isthmus-probe/1'
 
 export interface SessionName {
-  /** ID of the dialling process. In the server name it follows the `clusterTag`, which earlier releases do not send. */
+  /** ID of the dialling process. In the server name it follows the `clusterTag`, if the peer sends one. */
   gateway: string
   number: number
   /** Number of a lost session of the same process, which the acceptor must stop using; 0 for none. */
@@ -40,7 +40,7 @@ export function clusterTag(trustDomain: string): string {
   return hash('sha256', trustDomain).slice(0, clusterTagLength)
 }
 
-/** Returns the tag with which a server name begins, or an empty string for the name of an earlier release. */
+/** Returns the tag with which a server name begins, or an empty string if it has none. */
 export function clusterTagIn(sni: string): string {
   return idLengths.has(sni.indexOf('-') - clusterTagLength) ? sni.slice(0, clusterTagLength) : ''
 }

@@ -14,7 +14,7 @@ export const frame = {
   goaway: 7,
   windowUpdate: 8,
   continuation: 9,
-  /** An extension between isthmus proxies (io/fence.ts). Earlier releases ignore it, like any unknown type. */
+  /** An extension between isthmus proxies (io/fence.ts). Others ignore it, like any unknown type. */
   fence: 0xf4,
   /** An extension between isthmus proxies (io/proof-channel.ts), sent only after `setting.acceptsProofs`. */
   proof: 0xf5,

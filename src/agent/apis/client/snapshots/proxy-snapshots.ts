@@ -175,7 +175,7 @@ export class ProxySnapshots {
 
   #registrationHeader({ node, proxyId }: SnapshotOwner): Record<string, string> {
     const { localAgent } = this.#options
-    // Use a stored token only if the proxy is registered with this agent. Earlier releases left tokens under other service ids, and anyone
+    // Use a stored token only if the proxy is registered with this agent. The store may have tokens under other service ids, and anyone
     // may register such an id in the catalog.
     const token = isSameName(node, this.#options.node) && localAgent.services().get(proxyId)?.kind && localAgent.tokens?.of(proxyId)
     // A service definition may have any text as its token, but a header may not.
@@ -213,7 +213,7 @@ export class ProxySnapshots {
     const expose = isOwn ? localAgent.followExposure(owner.proxyId) : undefined
     const write = (text: string) => {
       const hasChecks = feed.snapshot?.resources.get(`self/${owner.proxyId}`)?.text.includes('"exposedChecks":{') === true
-      expose?.(hasChecks && capabilities.has('exposed-checks'))
+      expose?.(hasChecks)
       if (response.writableLength > maxUnsentBytes) response.destroy()
       else response.write(text)
     }

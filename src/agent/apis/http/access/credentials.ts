@@ -17,6 +17,7 @@ import type { Call } from '../route.ts'
 import { accessOf, type AccessRules, type OpenAccess } from '../../../../mesh/access/open-access.ts'
 import { listed } from '../../../../lib/text/listed.ts'
 import type { ProxyStream } from '../../../../wire/cluster/server-link.ts'
+import { isXdsClient } from '../../../../wire/snapshots/proxy-capabilities.ts'
 
 const timeText = (ms: number) => new Date(ms).toISOString().replace(/\.\d+/, '')
 
@@ -60,11 +61,9 @@ export async function revokedAccess(
   rules: AccessRules,
 ): Promise<OpenAccess[]> {
   const { agent, unfiltered } = call
-  const unable = streams.some(each => each.kind === 'sidecar' && !each.capabilities?.includes('revoked-certificates'))
+  const unable = streams.some(each => each.kind === 'sidecar' && isXdsClient(each.capabilities))
   if (unable || (await agent.ca.hasUnmarkedLeaves())) {
-    const Text = unable
-      ? 'Envoys and proxies of an earlier release accept revoked certificates.'
-      : 'certificates that an earlier release has signed cannot be revoked.'
+    const Text = unable ? 'Envoys accept revoked certificates.' : 'certificates from before data format 7 cannot be revoked.'
     return [{ Text, Advice: '' }, ...(await certificateAccess(call, 'it', services, rules))]
   }
   if (services.length === 0 || unfiltered.peerings().value.every(each => each.guest)) return []

@@ -36,7 +36,7 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>())
   }
   function entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined {
     const stored = read<ItemEntry>(keys.configEntry(kind, name), asWritten(tables.configEntry<ItemKind>(kind, name).value))
-    // An entry that an earlier release wrote from Kubernetes has no explicit claims (marks of the resources that own its items). Record the
+    // An entry from Kubernetes before format 6 has no explicit claims (marks of the resources that own its items). Record the
     // implied claims now, so that they do not extend to the items that this change adds.
     const isImplied = stored?.meta?.[sourceMeta] !== undefined && !('claims' in stored)
     return (isImplied ? withClaims(stored, claimsOf(stored)) : stored) as EntryOf<K> | undefined

@@ -40,7 +40,7 @@ import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
 import { demandGroupChange, demandGroups, noEntryWritten } from './group-references.ts'
 
 /**
- * Marks a stored service-defaults entry whose missing protocol means tcp. In entries of earlier releases, it meant the protocol of
+ * Marks a stored service-defaults entry whose missing protocol means tcp. Before format 3, it meant the protocol of
  * proxy-defaults (see `keepProtocols`). No API shows the mark.
  */
 const saysTcp = { saysTcp: true }
@@ -314,7 +314,7 @@ export class ConfigEntries {
     const next = keepRestrictions(undefined, storedForm(normaliseConfigEntry(entry, this.#tables.partitionName)))
     const current = this.#stored(next.kind, configEntryName(next))
     if (current === undefined) return 'missing'
-    // Earlier releases did not store these marks, which change only how a rule is shown.
+    // A stored entry may lack these marks, which change only how a rule is shown.
     const unmarked = (each: ConfigEntry) =>
       each.kind === 'http-route'
         ? { ...each, rules: each.rules?.map(({ lacksMatches: _matches, lacksServices: _services, ...rule }) => rule) }
@@ -336,7 +336,7 @@ export class ConfigEntries {
   }
 
   /**
-   * In earlier releases, service-defaults without a protocol used the protocol of proxy-defaults, also in chains. Writes that protocol into
+   * Before format 3, service-defaults without a protocol used the protocol of proxy-defaults, also in chains. Writes that protocol into
    * such entries, so that their routers and splitters keep working. Returns the names of the changed entries.
    */
   async keepProtocols(): Promise<string[]> {

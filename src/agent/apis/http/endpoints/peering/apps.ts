@@ -16,7 +16,7 @@ import { EntrySet } from '../../../../../mesh/validation/entry-set.ts'
 import { AppRemoval, AppRequest, appsPath } from '../../../../../wire/sharing/apps.ts'
 import { type ShareResult, sharesPath } from '../../../../../wire/sharing/shares.ts'
 import { appStatements, appNotes } from '../../../../operations/apps/app-notes.ts'
-import { type Probed, probeApp } from '../../../../operations/apps/probe.ts'
+import { probeApp } from '../../../../operations/apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../../operations/apps/resolve-app.ts'
 import { partnersFormat } from '../../../../state/catalog/open-store.ts'
 import { amqpNotes } from '../../../../mesh/sharing/local-partners.ts'
@@ -25,7 +25,7 @@ import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
 import { appOf } from '../../../../mesh/snapshots/sidecar.ts'
 import { sharingSource } from '../../access/sharing.ts'
 import { askedNode } from '../../asked-agent.ts'
-import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
+import { blockedWith, clusterStep, refuseEnvoy, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { handlerDemands, permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -37,13 +37,12 @@ const texts = { prefix: 'Request decode failed' }
 const shareStep = clusterStep(
   '/v1/internal/isthmus/app',
   { needs: permission('mesh', 'write'), what: 'a client agent stores the share of its app' },
-  z.object({ request: AppRequest, app: App, needsPin: z.boolean().optional() }),
-  async (call, { request, app, needsPin }) => {
+  z.object({ request: AppRequest, app: App }),
+  async (call, { request, app }) => {
     const { unfiltered: tables } = call
     const [node, service] = [askedNode(call), request.name]
     if (!request.dryRun) await demandConnectedSidecar(call, service)
-    if (parseAppUrl(app.url).scheme === 'https') await demandCurrentSidecar(call, service, 'cannot reach an https:// app')
-    if (needsPin) await demandCurrentSidecar(call, service, 'accepts no pinned certificate', 'pinned-apps')
+    if (parseAppUrl(app.url).scheme === 'https') await refuseEnvoy(call, service, 'cannot reach an https:// app')
     const older = call.agent.servers.olderThan(partnersFormat)
     if (older.length > 0)
       throw new MeshError('conflict', `The servers ${older.join(', ')} would let partners choose the app's site; update them first.`)
@@ -85,17 +84,14 @@ async function put(call: LocalCall) {
     await demandTokenChange(call, name, true)
     const { app, local } = await resolveApp(request, managed.proxyOf(name), await ownPorts(call))
     // The given CA may come with a private key, which must not leave this host.
-    const store = (dryRun: boolean, needsPin?: boolean) =>
-      shareStep.run(call, { request: { ...request, ca: undefined, dryRun }, app, needsPin })
+    const store = (dryRun: boolean) => shareStep.run(call, { request: { ...request, ca: undefined, dryRun }, app })
     const planned = await store(true)
-    if (app.serverName && planned.target.tls?.serverName !== app.serverName)
-      throw new MeshError('conflict', 'The servers would ignore the server name; update them first.')
-    const { warnings, needsPin } = await probeApp(planned.target, url, planned.host || url.site).catch((error: unknown): Probed => {
+    const warnings = await probeApp(planned.target, url, planned.host || url.site).catch((error: unknown) => {
       if (!request.mayBeDown || !(error instanceof MeshError) || error.reason !== 'tcp') throw error
-      return { warnings: [`nothing listens at ${url.url} yet, so calls to ${name} fail until the app has started`] }
+      return [`nothing listens at ${url.url} yet, so calls to ${name} fail until the app has started`]
     })
     const notes = [...warnings, ...appNotes(app, local, planned.host, managed)]
-    const { result } = request.dryRun ? planned : await managed.commitApp(name, call.token, call.signal, () => store(false, needsPin))
+    const { result } = request.dryRun ? planned : await managed.commitApp(name, call.token, call.signal, () => store(false))
     if (!request.dryRun && !request.mayBeDown) await managed.demandHealthy(name, call.signal)
     return json({ ...result, Warnings: [...result.Warnings, ...notes] } satisfies ShareResult)
   })

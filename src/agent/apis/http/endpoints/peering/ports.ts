@@ -24,7 +24,7 @@ import { listenOf, peerMetaOf, peerProtocol } from '../../../../mesh/snapshots/u
 import { reportAccess } from '../../access/report.ts'
 import { sharingParts } from '../../access/sharing.ts'
 import { askedNode } from '../../asked-agent.ts'
-import { blockedWith, clusterStep, demandCurrentSidecar, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
+import { blockedWith, clusterStep, refuseEnvoy, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
@@ -45,7 +45,7 @@ const importStep = clusterStep(
     caller.demand('service', 'write', hostService)
     demandManagedName(hostService, tables)
     if (!dryRun) await demandConnectedSidecar(call, hostService)
-    if (allowedOrigins(port)?.includes('*') === false) await demandCurrentSidecar(call, hostService, 'would let any web page use the port')
+    if (allowedOrigins(port)?.includes('*') === false) await refuseEnvoy(call, hostService, 'would let any web page use the port')
     if (isHeld && !dryRun) await demandBound(call, port)
     const review = (changes: Difference[]) => {
       if (changes.length > 0) caller.demand('mesh', 'write')

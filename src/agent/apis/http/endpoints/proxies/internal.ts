@@ -60,7 +60,8 @@ import { partitionOf } from '../../../../../mesh/names/partition-name.ts'
 import { isGranted, type Permission } from '../../../../../mesh/acl/permission.ts'
 import { deltasHeader, DeltaWriter } from '../../../../../wire/snapshots/snapshot-deltas.ts'
 import { snapshotText } from '../../../../../wire/snapshots/snapshot-text.ts'
-import { capabilitiesOf } from '../../../../../wire/snapshots/proxy-capabilities.ts'
+import { isTooOld, tooOldText } from '../../../../../lib/version.ts'
+import { capabilitiesOf, isXdsClient, protocolOf } from '../../../../../wire/snapshots/proxy-capabilities.ts'
 import type { PartitionParts } from '../../parts.ts'
 import { proxyQueryRoutes } from './queries.ts'
 import { marksOf, recordHolder } from './record-holder.ts'
@@ -119,11 +120,19 @@ function demandOfProxy(call: Call, permissions: readonly Permission[]): void {
   call.caller.demandAll(permissions.filter(each => !registrar || !isGranted(registrar.authorizer, each)))
 }
 
-/** Records a refused token for the traffic summary, because the refused proxy cannot report anything itself. */
-function noteRefused(asked: Asked<PartitionParts>): void {
+/** Records a refusal for the traffic summary, because the refused proxy cannot report anything itself. */
+function noteRefused(asked: Asked<PartitionParts>, isForRelease = false): void {
   const { proxyId, node } = proxyOf(asked)
-  const askedAs = proxyKey(asked.query.get(proxyNode) || node, proxyId)
-  asked.agent.traffic.refusals.note(askedAs, node, asked.unfiltered.serviceOf(node, proxyId))
+  asked.agent.traffic.refusals.note(askedKey(asked), node, asked.unfiltered.serviceOf(node, proxyId), isForRelease)
+}
+
+function askedKey(asked: Asked): string {
+  const { proxyId, node } = proxyOf(asked)
+  return proxyKey(asked.query.get(proxyNode) || node, proxyId)
+}
+
+function tooOld(call: Call): MeshError {
+  return new MeshError('conflict', tooOldText(`The proxy ${proxyOf(call).proxyId} or its agent`))
 }
 
 const catchUpMs = 2000
@@ -144,6 +153,11 @@ async function snapshot(call: Call): Promise<RawReply> {
   const { proxyId, node, isOwn } = proxyOf(call)
   const { snapshots, localAgent, proxyNodes, traffic } = call.agent
   if (!snapshots.knows(proxyId, node)) throw unknownProxy(call)
+  const capabilities = capabilitiesOf(name => call.header(name))
+  if (isTooOld(protocolOf(capabilities))) {
+    noteRefused(call, true)
+    throw tooOld(call)
+  }
   const [trustDomain, generation] = call.header(heldGenerationHeader)?.split(' ') ?? []
   if (trustDomain === call.agent.ca.trustDomain && Number(generation) > call.unfiltered.generation) traffic.refusals.noteReplaced()
   const isLocalProxy = isOnHostOfAgent(call)
@@ -161,7 +175,6 @@ async function snapshot(call: Call): Promise<RawReply> {
       let authorized = view()
       const expose = isOwn ? localAgent?.followExposure(proxyId) : undefined
       const deltas = call.header(deltasHeader) === undefined ? undefined : new DeltaWriter()
-      const capabilities = capabilitiesOf(name => call.header(name))
       let hasChecks = false
       let confirming: ReturnType<Confirmations['follow']> | undefined
       let asking: ReturnType<ProxyQueries['follow']> | undefined
@@ -176,7 +189,7 @@ async function snapshot(call: Call): Promise<RawReply> {
           asksOf(call, proxyKey(node, proxyId), confirming?.ask(), asking?.ask()),
         )
         for (const line of lines) if (line.kind === 'self') hasChecks = line.value?.exposedChecks !== undefined
-        expose?.(hasChecks && capabilities.has('exposed-checks'))
+        expose?.(hasChecks)
       }
       const names = parseNames(call.header(namesHeader))
       const [held, lacksHostSource] = [call.header(heldSnapshotHeader), !capabilities.has('host-source')]
@@ -203,7 +216,7 @@ async function snapshot(call: Call): Promise<RawReply> {
       const service = clientOnlyService(proxyId)
       const proxy = registered ? proxyNames(node, registered) : service && { proxyId, node, service, kind: 'sidecar' as const }
       if (proxy) confirming = traffic.confirmations.follow({ ...proxy, ...facts }, flush, stream)
-      if (proxy && registered && isLocalProxy && capabilities.has('queries')) asking = traffic.queries.follow(proxy, () => stream.flush())
+      if (proxy && registered && isLocalProxy && !isXdsClient(capabilities)) asking = traffic.queries.follow(proxy, () => stream.flush())
       const release = proxy ? recordHolder(call, proxy, facts.process, capabilities.has('cached-plan')) : undefined
       const replaced = isOwn ? localAgent?.tokens?.onReplaced(proxyId, call.token, () => response.destroy()) : undefined
       // When a proxy is killed, this connection is the first to close, so run its health checks at once.
@@ -299,11 +312,10 @@ function linkedService(call: Call, name: string): string {
 async function sign(call: Call) {
   const { csr, service, partition } = decodeBody(call.body, SignRequest, { prefix: 'Request decode failed' })
   const own = call.unfiltered.partitionName
-  if (partitionOf(partition) !== own) {
-    throw badRequest(
-      `this proxy is registered in the partition ${own}, but did not ask for a certificate of it; update the proxy to a release that knows admin partitions`,
-    )
-  }
+  // A refused proxy keeps its last rules, so it must not outlive its certificate.
+  if (call.agent.traffic.refusals.isTooOld(askedKey(call))) throw tooOld(call)
+  if (partitionOf(partition) !== own)
+    throw badRequest(`this proxy is registered in the partition ${own}, but asked for a certificate of another`)
   const { ca, config } = call.agent
   const marks = marksOf(call, proxyOf(call))
   if (service)
@@ -488,7 +500,7 @@ export const internalRoutes: Route[] = [
     needs: permission('service', 'write', serviceOfProxy),
     what: 'streams the configuration of a proxy as JSON lines',
     handler: snapshot,
-    onRefused: noteRefused,
+    onRefused: asked => noteRefused(asked),
     takes: [proxyNode],
     agentLocal: true,
     relayed: true,

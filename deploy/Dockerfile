@@ -1,5 +1,5 @@
 # From the root of a checkout: docker build -f deploy/Dockerfile -t REGISTRY/isthmus:TAG .
-ARG BASE=node:24-bookworm-slim
+ARG BASE=node:26-bookworm-slim
 
 FROM ${BASE} AS build
 WORKDIR /source

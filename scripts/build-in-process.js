@@ -10,7 +10,7 @@ import { bundling } from './bundling.js'
 const refusal =
   "throw new Error('isthmus/register cannot be required: run node with --import isthmus/register, which works for CommonJS apps, too')\n"
 
-/** An import of node:http reads all of its getters, and from Node 22 on, that of `WebSocket` loads undici and node:http2. This module takes only the plain members. */
+/** An import of node:http reads all of its getters, and that of `WebSocket` loads undici and node:http2. This module takes only the plain members. */
 const httpWithoutGetters = {
   name: 'http-without-getters',
   setup(build) {

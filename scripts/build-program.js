@@ -1,5 +1,5 @@
 // Bundles the program: dist/bin/isthmus.js (src/cli/launcher.ts) and the bundles of src/cli/main.ts in dist/bin/program that it chooses from.
-// They are CommonJS, one file each, because Node 20 has a code cache only for scripts.
+// They are CommonJS, one file each, because the code cache (cli/code-cache.ts) is for scripts.
 import { isAscii } from 'node:buffer'
 import { spawnSync } from 'node:child_process'
 import { chmodSync, existsSync, readFileSync, writeFileSync } from 'node:fs'

@@ -37,7 +37,7 @@ const bundleRequired = {
 export const bundling = {
   bundle: true,
   platform: 'node',
-  target: 'node20',
+  target: 'node26',
   plugins: [bundleRequired, recordPackages],
   // Keep names and lines for stack traces.
   minifySyntax: true,

@@ -7,7 +7,7 @@ import { runCommand } from './runner/command.js'
 import { runJobs } from './runner/pool.js'
 import { printList, printTotal, sumOf, timesOf } from './runner/report.js'
 import { rerunFailures } from './runner/rerun.js'
-import { nodeOf, testJob } from './runner/test-job.js'
+import { testJob } from './runner/test-job.js'
 import { listedFiles, slowTests } from './test-files.js'
 
 process.env.PATH += ':/usr/sbin'
@@ -19,7 +19,7 @@ const kubernetes = 'PATH=$PWD/.build/kube/bin:$PATH node dist/test/kubernetes/cl
 const probes = {
   'network namespaces': 'unshare --user --map-root-user --net --mount --pid --fork ip link',
   NAT: "unshare --user --map-root-user --net nft 'add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c ct state new masquerade'",
-  'Node 24': `test -x "${nodeOf('node24')}"`,
+  'a Node to bundle': 'test -x .build/node26/bin/node',
   etcd: 'command -v etcd',
   nftables: 'command -v nft',
   PostgreSQL: 'command -v pg_lsclusters',
@@ -61,25 +61,7 @@ async function npmTest() {
 const as = (variant, ...names) => names.map(name => `dist/test/${name}.test.js@${variant}`)
 const calls = ['proxy/calls', 'proxy/tcp-endings']
 
-/** Raw sockets use Node's internals, and a mismatch can abort the process. See `newestTestedNode` in src/lib/node-internals/stream-binding.ts. */
-function smokeTests() {
-  const rawSockets = ['lib/raw-socket', 'lib/direct-writer', 'lib/read-size']
-  const onNode = (variant, ...more) => {
-    if (existsSync(nodeOf(variant))) return [...as(variant, ...rawSockets, 'lib/read-gate', 'cli/proxy-runtime'), ...more]
-    skippedSteps.push(`the smoke tests on ${variant}: needs ${variant.toUpperCase()}_BIN or micromamba`)
-    return []
-  }
-  return [
-    ...as('no-raw-sockets', ...rawSockets, ...calls),
-    ...onNode('node22'),
-    ...onNode(
-      'node24',
-      ...as('node24', ...calls, 'e2e/main-job', 'host-program', 'agent/apis/grpc/server'),
-      ...as('node24@in-process', 'proxy/calls'),
-    ),
-    ...onNode('node26', ...as('node26', ...calls)),
-  ]
-}
+const variantTests = [...as('no-raw-sockets', 'lib/raw-socket', 'lib/direct-writer', 'lib/read-size', ...calls)]
 
 function stopAfter(name, resultsSoFar) {
   skippedSteps.push(`all steps after ${name}`)
@@ -107,9 +89,9 @@ async function runAll() {
       timeoutS: 2700,
       isVerbose: true,
     }),
-    ...step('the archive', 'scripts/release/try-archive.sh', { needs: ['Node 24'] }),
+    ...step('the archive', 'scripts/release/try-archive.sh', { needs: ['a Node to bundle'] }),
     ...step('lint', 'npm run --silent lint'),
-    ...[...slowTests().filter(name => !onlyDeep.has(name)), ...smokeTests()].map(jobOf),
+    ...[...slowTests().filter(name => !onlyDeep.has(name)), ...variantTests].map(jobOf),
   ])
   return rerunFailures([...first, ...quick, ...envoy, ...rest], listedFiles('test/rerun.txt'), async name => {
     console.log(`== ${name} again, alone`)
@@ -128,9 +110,6 @@ function runReleaseSteps() {
     ...example('partitions'),
     ...example('behind-nat', 'NAT'),
     ...example('three-servers', 'etcd'),
-    ...variantStep('node22', ...calls, 'e2e/main-job'),
-    ...variantStep('node26', 'e2e/main-job'),
-    ...variantStep('node24', 'released', 'e2e/demo'),
     ...variantStep('no-raw-sockets', 'e2e/main-job', 'e2e/by-name'),
   ])
 }

@@ -12,7 +12,7 @@ const relativeImport = /((?:\bfrom |\bimport[ (])"\.[^"]*)\.ts"/g
 async function compileFile(source, output) {
   const { code, map } = await transform(readFileSync(source), {
     loader: 'ts',
-    target: 'es2023',
+    target: 'node26',
     sourcemap: 'external',
     sourcesContent: false,
     sourcefile: relative(dirname(output), source),

@@ -46,7 +46,7 @@ t.test('other failures stand', async t => {
     const final: typeof first = await rerunFailures(first, new Set(['a', 'b', 'c']), again)
     return final.filter(each => each.fail > 0).map(each => each.name)
   }
-  t.same(await failuresAfter(['a', 'b@node24']), [], 'two listed files run again')
+  t.same(await failuresAfter(['a', 'b@in-process']), [], 'two listed files run again')
   t.same(await failuresAfter(['a', 'b', 'c']), ['a', 'b', 'c'], 'three do not')
   t.same(await failuresAfter(['a', 'campaign']), ['campaign'], 'a file that is not listed does not')
   t.same(await failuresAfter(['a'], { fail: 1 }), ['a'], 'a second failure stands')

@@ -83,7 +83,7 @@ function once(port: number): Promise<Socket> {
     const socket = connect(port, '127.0.0.1', () => socket.write('GET /small HTTP/1.1\r\nhost: api\r\n\r\n'))
     socket.on('error', reject)
     socket.on('close', () => reject(new Error('a connection was closed')))
-    socket.on('data', chunk => {
+    socket.on('data', (chunk: Buffer) => {
       const head = reader.push(chunk)
       if (typeof head === 'object' && head.status === 200) resolve(socket)
       else if (head !== undefined) reject(new Error(typeof head === 'string' ? head : `status ${head.status}`))

@@ -15,7 +15,7 @@ export function compileLmdb(toolchain, nodePrefix, work) {
     CXX: join(toolchain, 'bin', `${toolchainTarget}-g++`),
     // The compiler's own specs would add its directory to the library search path of each host.
     LDFLAGS: `-s -static-libstdc++ -static-libgcc -Wl,--exclude-libs,ALL -specs=${join(work, 'specs')}`,
-    // The prebuilt module for Node 24 also uses only Node-API.
+    // The prebuilt module also uses only Node-API.
     ENABLE_V8_FUNCTIONS: 'false',
     NODE_PREFIX: nodePrefix,
   }

@@ -7,17 +7,11 @@ import { runCommand } from './command.js'
 
 const root = resolve(import.meta.dirname, '../..')
 
-/** A test is named by its file, with any of these suffixes: FILE@node24@in-process. */
+/** A test is named by its file, with any of these suffixes: FILE@no-raw-sockets@in-process. */
 const variants = {
   'in-process': { ISTHMUS_TEST_PLANE: 'in-process' },
   'no-raw-sockets': { ISTHMUS_RAW_SOCKETS: 'off' },
-  node22: {},
-  node24: {},
-  node26: {},
 }
-
-/** The binary for a variant such as `node24`: NODE24_BIN, or the one that .ci/install provides. */
-export const nodeOf = variant => process.env[`${variant.toUpperCase()}_BIN`] || join(root, '.build', variant, 'bin', 'node')
 
 /** These files choose their own ports, so they run alone unless they have a network namespace. */
 const usesFixedPorts = /dist\/test\/(?:bench\/(?:path|load)|e2e\/(?:demo|dev-servers|nginx-recipe|systemd)|examples|interop)/
@@ -80,13 +74,14 @@ export function testJob(name, { deep = false, timed = false, sourceMaps = false,
   if (isOffline) for (const each of ['ISTHMUS_HTTPS_PROXY', 'HTTPS_PROXY', 'https_proxy', 'NODE_EXTRA_CA_CERTS']) delete env[each]
   hasNamespaces ??= spawnSync(inNamespace[0], [...inNamespace.slice(1), 'true']).status === 0
   const isIsolated = hasNamespaces && isOffline
-  const node = chosen.filter(each => each.startsWith('node')).map(nodeOf)[0] ?? process.execPath
-  if (!existsSync(node)) throw new Error(`there is no Node at ${node}; run .ci/install, or set a variable such as NODE24_BIN`)
   const flags = bundled.has(name) ? ['scripts/test-bundle/run.js'] : sourceMaps ? ['--enable-source-maps'] : []
 
   async function run(previous) {
     await previous
-    const ended = await runCommand([...(isIsolated ? inNamespace : []), node, ...flags, file], { env, timeoutS: timeoutS + 120 })
+    const ended = await runCommand([...(isIsolated ? inNamespace : []), process.execPath, ...flags, file], {
+      env,
+      timeoutS: timeoutS + 120,
+    })
     removeTestdirs(file)
     return resultOf(name, ended, deep)
   }

@@ -1,4 +1,4 @@
-// Bundles the modules of src that tests import, with their packages. Each test file is a process, and Node 20 takes a second to load the agent's
+// Bundles the modules of src that tests import, with their packages. Each test file is a process, and Node takes a second to load the agent's
 // modules one by one. In the bundle, which has a code cache, a module still runs only when it is first imported.
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'

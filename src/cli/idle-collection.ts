@@ -35,10 +35,9 @@ export function collectableBytes(): number {
 
 /**
  * Compacts the heap whenever the process is idle and has grown, at first beyond `settledBytes`. V8 itself collects the buffers of a burst
- * only when more are allocated. Node 20 has no such collection.
+ * only when more are allocated.
  */
 export function compactWhenIdle(settledBytes: number): void {
-  if (parseInt(process.versions.node) < 22) return
   const isIdle = idleMeter()
   let collect: Collect | undefined
   setInterval(() => {

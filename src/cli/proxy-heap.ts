@@ -13,15 +13,15 @@ import { largeHeapGrowthPercent, mayTuneHeap, setGrowth, v8 } from './v8.ts'
 const mebibyte = 2 ** 20
 /** The empty heap has 3 to 4 MiB, so the first limit is about 50 MiB. V8 starts to collect up to 16 MiB below it. */
 const firstGrowthPercent = 1400
-/** From Node 24 on, V8 computes the limit again whenever little is allocated. This growth then applies, while the heap is small. */
+/** V8 computes the limit again whenever little is allocated. This growth then applies, while the heap is small. */
 const heldGrowthPercent = 700
 const smallHeapBytes = 32 * mebibyte
 /** V8 does not count the native memory of TLS contexts and sockets. This much growth of the process ends the postponement. */
 const maxGrowthBytes = 80 * mebibyte
 const minMemoryLimitBytes = 256 * mebibyte
 
-/** A Node without a start-up snapshot has scheduled its memory reducer before the launcher runs. Node 20 has no flag that stops it. */
-const stopsReducer = () => parseInt(process.versions.node) >= 22 && !Reflect.get(process.config.variables, 'node_use_node_snapshot')
+/** A Node without a start-up snapshot has scheduled its memory reducer before the launcher runs. */
+const stopsReducer = () => !Reflect.get(process.config.variables, 'node_use_node_snapshot')
 /** V8's default is 2. It aborts if the number is lowered while the reducer runs, so do that only before the event loop starts. */
 const setReducerCollections = (count: number) => stopsReducer() && v8().setFlagsFromString(`--memory-reducer-gc-count=${count}`)
 

@@ -1,8 +1,8 @@
 /** Keeps V8's bursts of compilation out of a proxy's requests. They delay the main thread on a shared core, and use up a low CPU limit. */
 import { mayTune, v8 } from './v8.ts'
 
-/** Since Node 24, the quick compiler Maglev optimizes code before TurboFan does. Without it, code that waits for TurboFan is slow. */
-const hasMaglev = parseInt(process.versions.node) >= 24 && Boolean(Reflect.get(process.config.variables, 'v8_enable_maglev'))
+/** The quick compiler Maglev optimizes code before TurboFan does. Without it, code that waits for TurboFan is slow. */
+const hasMaglev = Boolean(Reflect.get(process.config.variables, 'v8_enable_maglev'))
 /** A proxy is busy if its event loop is active for this fraction of each of several seconds in a row. Time spent throttled counts. */
 const busy = { utilization: 0.5, seconds: 3 } as const
 

@@ -14,7 +14,6 @@ import {
   type MetricValue,
   type PrometheusContentType,
 } from 'prom-client'
-import { groupBy } from './collections/group-by.ts'
 
 export { Counter, Gauge, Histogram, Registry } from 'prom-client'
 
@@ -36,7 +35,7 @@ export const metricsType = Registry.PROMETHEUS_CONTENT_TYPE
 
 /** Merges the metrics of several processes into one text. Each metric's `aggregator` decides how; the default is the sum. */
 export async function addUp(parts: MetricsJson[], labels: Record<string, string> = {}): Promise<string> {
-  const families = groupBy(parts.flat(), ({ name }) => name).values()
+  const families = Map.groupBy(parts.flat(), ({ name }) => name).values()
   const texts = await inTurns(families, family => merged([family], labels).metrics())
   return texts.filter(text => text !== '\n').join('\n')
 }

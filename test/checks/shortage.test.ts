@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { Agent, createServer } from 'node:http'
-import { createServer as createHttp2Server } from 'node:http2'
+import { createServer as createHttp2Server, type ServerHttp2Stream } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
 import { shortageOf } from '../../src/checks/resource-shortage.ts'
@@ -15,7 +15,7 @@ const skip = needsProgram('prlimit')
 void t.test('every kind of check', { skip }, async t => {
   const app = createServer((_, response) => response.end()).listen(0, '127.0.0.1')
   const grpc = createHttp2Server().listen(0, '127.0.0.1')
-  grpc.on('stream', stream => {
+  grpc.on('stream', (stream: ServerHttp2Stream) => {
     stream.on('error', () => {}).respond({ ':status': 200, 'grpc-status': '0' })
     stream.end(Buffer.from([0, 0, 0, 0, 2, 8, 1]))
   })

@@ -103,7 +103,7 @@ t.test('the list can add nothing but names of virtual addresses', async t => {
     const added = text.slice(own.length).split('\n').slice(1, -2)
     return withBlock(text, undefined) === own && added.every(line => /^(?:::ffff:)?2[45]\d[\d.]+ [\w.-]+ # isthmus$/.test(line))
   }
-  t.doesNotThrow(() => fc.assert(fc.property(fc.array(piece, { maxLength: 12 }), isHarmless), { numRuns: 3000 }), 'whatever it contains')
+  await t.resolves(fc.assert(fc.property(fc.array(piece, { maxLength: 12 }), isHarmless), { numRuns: 3000 }), 'whatever it contains')
 })
 
 t.test('the list is read only from a regular file of limited size', async t => {

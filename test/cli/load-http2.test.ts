@@ -15,7 +15,9 @@ async function listen(t: Test, server: TcpServer): Promise<number> {
 }
 
 function serve(t: Test, onStream: (stream: ServerHttp2Stream, headers: IncomingHttpHeaders) => void): Promise<number> {
-  const server = createServer().on('stream', (stream, headers) => onStream(stream.on('error', () => undefined).resume(), headers))
+  const server = createServer().on('stream', (stream: ServerHttp2Stream, headers) =>
+    onStream(stream.on('error', () => undefined).resume(), headers),
+  )
   return listen(t, server)
 }
 

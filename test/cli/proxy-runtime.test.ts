@@ -115,11 +115,9 @@ t.test("the optimizer's jobs are shortened, unless the user's flag decides", asy
   t.equal((await output(['sidecar'], '--turbo-inlining')).stdout, '', "the user's flag for inlining")
 })
 
-const major = parseInt(process.versions.node)
 const hasSnapshot = Reflect.get(process.config.variables, 'node_use_node_snapshot') === true
-const skipsReducer = major < 22 && 'the test needs the flags of Node 22'
 
-t.test('a new proxy has no pending memory reducer, on any build of Node', { skip: skipsReducer }, async t => {
+t.test('a new proxy has no pending memory reducer, on any build of Node', async t => {
   // The reducer first looks at the heap after 0.1 s instead of 8 s. The prelude keeps these flags from counting as the user's.
   const { output } = install('setTimeout(() => {}, 500)', 'process.execArgv = []')
   const { stdout, stderr } = await output(['sidecar'], '--trace-memory-reducer', '--gc-memory-reducer-start-delay-ms=1')
@@ -127,11 +125,11 @@ t.test('a new proxy has no pending memory reducer, on any build of Node', { skip
   t.equal(stderr, '', 'V8 knows every flag')
 })
 
-t.test('an idle proxy returns its memory', { skip: skipsReducer || (hasSnapshot && 'is left to V8') }, async t => {
+t.test('an idle proxy returns its memory', { skip: hasSnapshot && 'is left to V8' }, async t => {
   t.match((await install(wait, quickTime(1000)).output(['sidecar'], '--trace-gc')).stdout, 'Mark-Compact (reduce)')
 })
 
-t.test('TurboFan compiles only once a proxy has been busy', { skip: major < 24 && 'needs Maglev' }, async t => {
+t.test('TurboFan compiles only once a proxy has been busy', async t => {
   // Each phase calls the function often enough for TurboFan.
   const script = `${ready}
     const hot = each => each + 1
@@ -154,7 +152,7 @@ t.test('ISTHMUS_V8_TUNING=off changes no flag', async t => {
   t.equal((await install(ready + wait, prelude).output(['gateway'])).stdout, '')
 })
 
-t.test('an idle process returns the buffers of a burst', { skip: skipsReducer }, async t => {
+t.test('an idle process returns the buffers of a burst', async t => {
   const burst = `${wait}
     globalThis.kept = Array.from({ length: 48 }, () => Buffer.alloc(2 ** 20))
     kept.length = 0
@@ -166,7 +164,7 @@ t.test('an idle process returns the buffers of a burst', { skip: skipsReducer },
   }
 })
 
-t.test('an agent compacts its heap only when it is idle', { skip: skipsReducer }, async t => {
+t.test('an agent compacts its heap only when it is idle', async t => {
   t.ok((await install(wait, quickTime(1000)).run(['agent'])).includes('forced'), 'idle')
   t.notOk((await install(wait, quickTime(20_000)).run(['agent'])).includes('forced'), 'busy')
 })

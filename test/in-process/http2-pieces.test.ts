@@ -4,9 +4,9 @@ import { Http2Pieces } from '../../src/in-process/http2-pieces.ts'
 import { flag, frame, headerBytes, writeHeader } from '../../src/proxy/http2/wire/frames.ts'
 import * as fc from '../support/fast-check.ts'
 
-t.test('cuts are at the ends of header blocks, and nowhere else', t => {
+t.test('cuts are at the ends of header blocks, and nowhere else', async t => {
   const frames = fc.array(fc.record({ type: fc.nat(10), flags: fc.nat(15), payload: fc.uint8Array({ maxLength: 40 }) }))
-  const property = fc.property(frames, fc.infiniteStream(fc.integer({ min: 1, max: 60 })), (list, sizes) => {
+  const property = fc.property(frames, fc.iterator(fc.integer({ min: 1, max: 60 }), { minLength: Infinity }), (list, sizes) => {
     const wanted: number[] = []
     let bytes = Buffer.alloc(0)
     for (const { type, flags, payload } of list) {
@@ -25,6 +25,5 @@ t.test('cuts are at the ends of header blocks, and nowhere else', t => {
     }
     return found.join() === wanted.join()
   })
-  t.doesNotThrow(() => fc.assert(property, { seed: 1, numRuns: process.env['ISTHMUS_DEEP'] ? 50_000 : 1000 }))
-  t.end()
+  await t.resolves(fc.assert(property, { seed: 1, numRuns: process.env['ISTHMUS_DEEP'] ? 50_000 : 1000 }))
 })

@@ -171,7 +171,7 @@ t.test('any writes arrive whole and in order, however the reader pauses', async 
     fc.constantFrom(memoryLimits.pieceBytes, memoryLimits.bufferBytes + 1),
   )
   const writes = fc.array(fc.record({ size, asText: fc.boolean(), corks: fc.boolean(), waits: fc.boolean() }), { maxLength: 30 })
-  const property = fc.asyncProperty(writes, fc.infiniteStream(fc.boolean()), async (list, pauses) => {
+  const property = fc.asyncProperty(writes, fc.iterator(fc.boolean(), { minLength: Infinity }), async (list, pauses) => {
     const { client, server } = await memoryPair()
     const [sent, received] = [createHash('sha1'), createHash('sha1')]
     server.on('data', (chunk: Buffer) => {

@@ -71,17 +71,15 @@ t.test('durations are printed as Go prints them', t => {
   t.end()
 })
 
-t.test('a printed duration reads back as itself', t => {
-  fc.assert(fc.property(fc.integer({ min: -1e12, max: 1e12 }), ms => parseDuration(formatDuration(ms)) === ms))
-  t.end()
+t.test('a printed duration reads back as itself', async t => {
+  await t.resolves(fc.assert(fc.property(fc.integer({ min: -1e12, max: 1e12 }), ms => parseDuration(formatDuration(ms)) === ms)))
 })
 
-t.test('no text makes the reader throw, or think long', t => {
-  fc.assert(fc.property(fc.string(), text => parseDuration(text) === undefined || Number.isFinite(parseDuration(text))))
+t.test('no text makes the reader throw, or think long', async t => {
+  await fc.assert(fc.property(fc.string(), text => parseDuration(text) === undefined || Number.isFinite(parseDuration(text))))
   const started = ownNow()
   parseDuration('1'.repeat(10_000))
   t.ok(ownNow() - started < 100)
-  t.end()
 })
 
 t.test('a timer takes every duration: whole, bounded, and never at once what is far away', t => {

@@ -142,8 +142,8 @@ for (const origin of ['accepted', 'taken over']) {
   })
 }
 
-const keepsClosedSockets = process.env['ISTHMUS_RAW_SOCKETS'] === 'off' && Number.parseInt(process.versions.node) >= 24
-const skip = keepsClosedSockets && "from Node 24 on, Node's own sockets survive, even without a tunnel"
+const keepsClosedSockets = process.env['ISTHMUS_RAW_SOCKETS'] === 'off'
+const skip = keepsClosedSockets && "Node's own sockets survive, even without a tunnel"
 
 t.test('a closed tunnel does not survive minor garbage collections', { skip }, async t => {
   const server = createServer(socketOptions).listen(0, '127.0.0.1')

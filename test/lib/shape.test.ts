@@ -190,7 +190,7 @@ t.test('base64 is checked', t => {
   t.end()
 })
 
-t.test('what is written reads back as itself', t => {
+t.test('what is written reads back as itself', async t => {
   const text = fc.string({ maxLength: 8 })
   const arbitrary = fc.record({
     id: text,
@@ -208,7 +208,7 @@ t.test('what is written reads back as itself', t => {
     windowMs: fc.integer({ min: 1, max: 1e9 }),
     connect: fc.constant({}),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(arbitrary, value => {
       const result = decode(Thing, JSON.parse(JSON.stringify(encode(Thing, value))))
       t.same(result, { ok: true, value }, { quiet: true })
@@ -216,18 +216,18 @@ t.test('what is written reads back as itself', t => {
     }),
     { numRuns: 200 },
   )
-  t.end()
 })
 
-t.test('no input makes the decoder throw', t => {
-  fc.assert(
-    fc.property(fc.jsonValue(), input => {
-      decode(Thing, input)
-      decode(Thing, { ID: 'a', Meta: input, Checks: [input], TaggedAddresses: input, Timeout: input })
-      return true
-    }),
+t.test('no input makes the decoder throw', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.jsonValue(), input => {
+        decode(Thing, input)
+        decode(Thing, { ID: 'a', Meta: input, Checks: [input], TaggedAddresses: input, Timeout: input })
+        return true
+      }),
+    ),
   )
-  t.end()
 })
 
 t.test('a sparse struct is printed only when something in it is', async t => {

@@ -16,7 +16,7 @@ t.test('a damaged request gives a clean host or none, however it is split', asyn
     const [whole, part = whole] = [hostIn(damaged), hostIn(damaged.subarray(0, cut))]
     return part === whole && /^[\w.-]*$/.test(whole ?? '')
   })
-  fc.assert(property, runs)
+  await fc.assert(property, runs)
   t.strictSame(
     [text, `GET /${'a'.repeat(20_000)}`, '\0'].map(each => hostIn(Buffer.from(each))),
     ['a.test', '', ''],
@@ -28,7 +28,7 @@ t.test('any name survives the header', async t => {
     const header = namesHeaders(names)[namesHeader]
     return /^[!-~]*$/.test(header ?? '') && JSON.stringify(parseNames(header)) === JSON.stringify(names)
   })
-  t.doesNotThrow(() => fc.assert(property, runs))
+  await t.resolves(fc.assert(property, runs))
 })
 
 t.test('at the limit, the least recently used name is dropped', async t => {

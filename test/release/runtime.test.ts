@@ -9,7 +9,7 @@ const { verifyRuntime, refuseCrashingNode } = (await import(resolve('scripts/rel
 }
 
 t.test('a runtime is official, a test build, or refused', t => {
-  const [own, foreign] = [`node-v24.0.0-linux-${process.arch}.tar.xz`, 'node-v24.0.0-aix-ppc64.tar.gz']
+  const [own, foreign] = [`node-v26.0.0-linux-${process.arch}.tar.xz`, 'node-v26.0.0-aix-ppc64.tar.gz']
   const folder = t.testdir({ [own]: 'original', [foreign]: 'original', unpacked: { bin: { node: '' } } })
   const pin = (name: string, content: string) => `${createHash('sha256').update(content).digest('hex')}  ${name}\n`
   const pins = pin(foreign, 'original') + pin(own, 'original')
@@ -23,6 +23,6 @@ t.test('a runtime is official, a test build, or refused', t => {
 })
 
 t.test('a release contains no Node that crashes on brainpool certificates', async t => {
-  for (const version of ['v24.16.0', 'v24.22.2', 'v26.10.0']) await t.rejects(refuseCrashingNode(version), /Use Node 24\.22\.3/, version)
-  for (const version of ['v22.22.3', 'v24.22.3', 'v24.23.0']) await t.resolves(refuseCrashingNode(version), version)
+  for (const version of ['v26.9.0', 'v26.15.0']) await t.rejects(refuseCrashingNode(version), /Use Node 26\.15\.1/, version)
+  for (const version of ['v26.15.1', 'v26.16.0']) await t.resolves(refuseCrashingNode(version), version)
 })

@@ -155,7 +155,7 @@ export function reportReady(isSuccessor: boolean): void {
   if (!process.connected) return
   if (!isSuccessor) return void process.send!('ready', () => undefined)
   process.send!({ ready: true }, () => {
-    if (process.connected) process.disconnect()
+    if (process.connected) process.disconnect?.()
   })
 }
 

@@ -59,7 +59,7 @@ export function dialPlain(target: PlainTarget, timeoutMs: number, onSocket?: (so
   const options = target.socketPath
     ? { path: target.socketPath }
     : { host: target.address, port: target.port, localAddress: target.sourceAddress }
-  // With an ordinary object, Node 20's copy of the options would get new hidden classes for each connection.
+  // With an ordinary object, Node's copy of the options would get new hidden classes for each connection.
   const allOptions = { __proto__: null, ...options, ...socketOptions }
   const socket = tryOpen(() => useSharedBuffer(connectTcp(allOptions)))
   if (socket) onSocket?.(socket)

@@ -1,7 +1,7 @@
 /**
  * TCP keep-alive that refreshes NAT entries and finds dead hosts, but outlasts a network outage.
  *
- * Node 20, 22 and 24 always send ten probes a second apart, so an outage of 10 s could close a quiet connection. On Linux the probes are therefore paced
+ * Before 26.4, Node always sends ten probes a second apart, so an outage of 10 s could close a quiet connection. On Linux the probes are therefore paced
  * here: keep-alive is enabled for half a second in every ten. The kernel probes at once if the connection has been idle long enough, and keeps its count
  * of unanswered probes while keep-alive is off. Other systems restart the idle time instead, so there it stays enabled.
  */

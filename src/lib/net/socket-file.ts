@@ -5,7 +5,7 @@
 import { lstatSync, unlinkSync } from 'node:fs'
 import { connect } from 'node:net'
 
-/** The size of `sun_path`, less its final zero. Node 20 cuts a longer path without an error, and binds another file. */
+/** The size of `sun_path`, less its final zero. */
 export const maxSocketPathBytes = process.platform === 'linux' ? 107 : 103
 
 export function fitsSocketPath(path: string): boolean {

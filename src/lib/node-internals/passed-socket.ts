@@ -12,7 +12,7 @@ export function handleToPass(socket: Socket): Handle | undefined {
 
 /** Wraps a received handle in a paused socket. `client` is the remote address that the sender knew, possibly from a load balancer. */
 export function socketOfHandle(handle: Handle, client: AddressInfo): Socket {
-  const socket = useSharedBuffer(new Socket({ ...socketOptions, handle } as SocketConstructorOpts))
+  const socket = useSharedBuffer(new Socket({ ...socketOptions, handle } as unknown as SocketConstructorOpts))
   setRemoteAddress(socket, client)
   return socket.pause()
 }

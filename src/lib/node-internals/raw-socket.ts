@@ -318,7 +318,10 @@ export class RawSocket implements WriterOwner {
   }
 
   private nodeSocket(): Socket {
-    return this.socket ?? this.attach(new Socket({ ...socketOptions, handle: this.handle, manualStart: true } as SocketConstructorOpts))
+    return (
+      this.socket ??
+      this.attach(new Socket({ ...socketOptions, handle: this.handle, manualStart: true } as unknown as SocketConstructorOpts))
+    )
   }
 
   private attach(socket: Socket): Socket {

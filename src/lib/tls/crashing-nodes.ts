@@ -3,10 +3,8 @@
  * secp256k1. `scripts/release` refuses to bundle them.
  */
 
-export const nodeToInstall = 'Node 24.22.3 or a later 24'
+export const nodeToInstall = 'Node 26.15.1 or later'
 
-/** No release of Node 25 or 26 is known to have the fix. Narrow this range once one has it. */
 export function crashesOnCurves(version: string): boolean {
-  const [major = 0, minor = 0, patch = 0] = version.replace(/^v/, '').split('.').map(Number)
-  return major === 24 ? minor < 22 || (minor === 22 && patch < 3) : major >= 23
+  return version.startsWith('v26.') && version.localeCompare('v26.15.1', 'en', { numeric: true }) < 0
 }

@@ -5,7 +5,6 @@
  * A caller from a peer or another partition is denied if no source matches it, even if the default allows local callers. Some identities
  * cannot be named by an intention (a gateway, a server, an unknown trust domain), and get no access in their own right.
  */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { BlockCache } from '../../lib/collections/block-cache.ts'
 import { expiryMsOf, type JwtRequirement } from '../config/intention-entry.ts'
 import { names, type Intentions } from '../snapshot/snapshot.ts'
@@ -274,7 +273,7 @@ function sideOf({ key, peer, trustDomain, partition }: Origin, sources: readonly
 const blocksByPeer = new BlockCache(groupByPeer)
 
 export function groupByPeer(sources: readonly Source[]): Map<string, Source[]> {
-  return groupBy(sources, each => each.peer ?? '')
+  return Map.groupBy(sources, each => each.peer ?? '')
 }
 
 /** Adds sources in order of precedence. After the first `*`, no further source can match. */

@@ -2,7 +2,6 @@
  * Answers from config entries which requests the sidecars of a service accept from a caller. It asks the proxy's own compiled rules, so
  * code that needs to know who may call must use it, instead of searching the intentions. Rules are compiled lazily for each origin.
  */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import type { Observed } from '../catalog/kubernetes.ts'
 import { expiryMsOf, type IntentionSource, type ServiceIntentions } from '../config/intention-entry.ts'
 import { isHttpLike } from '../config/protocol.ts'
@@ -52,7 +51,7 @@ export function sourcesFrom(entry: ServiceIntentions | undefined, origin: Origin
   const known = groups.get(sources)!
   if (!known.isComplete && !known.byOrigin.has(key)) {
     known.isComplete = known.byOrigin.size >= maxSearches
-    if (known.isComplete) known.byOrigin = groupBy(sources, originKey)
+    if (known.isComplete) known.byOrigin = Map.groupBy(sources, originKey)
     else
       known.byOrigin.set(
         key,

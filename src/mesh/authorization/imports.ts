@@ -2,7 +2,6 @@
  * Applies the `imported-services` entries: who may call a peer's service, and which host names lead to it. Without an entry for the peer or for `*`,
  * every local service may call. With one, only the listed pairs may. The functions for one peer need only its entry and that of `*`.
  */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { type AdviceText, commandLine, isthmus, withCommands } from '../../lib/text/advice.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService, ImportedServices, ImportException } from '../config/imported-services.ts'
@@ -109,7 +108,7 @@ const indexes = new WeakMap<object, Map<string, unknown[]>>()
 /** Indexes a long list at its first use, because callers ask about each of a thousand peers. The list must not change afterwards. */
 function lookUp<T>(list: readonly T[], keyOf: (item: T) => string, key: string): T[] {
   if (list.length < 16) return list.filter(each => keyOf(each) === key)
-  if (!indexes.has(list)) indexes.set(list, groupBy(list, keyOf))
+  if (!indexes.has(list)) indexes.set(list, Map.groupBy(list, keyOf))
   return (indexes.get(list)!.get(key) ?? []) as T[]
 }
 

@@ -2,7 +2,6 @@
  * Compiles a gateway's routes: which SNI leads where, for each listening address. A route whose server name does not belong to its cluster
  * and partition is refused, and so are all routes of a name that is claimed more than once.
  */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { patched } from '../../lib/collections/map-versions.ts'
 import { RoundRobin } from '../balance/round-robin.ts'
 import { partitionOf } from '../names/partition-name.ts'
@@ -67,7 +66,7 @@ export function compileRoutes(before: RouteTables | undefined, changes: RouteCha
   const stale = staleKeys(before, changes, settings)
   const rows = patched(before?.rows, stale, key => compileRow(key, before?.rows.get(key), context))
 
-  const added = groupBy(
+  const added = Map.groupBy(
     [...stale].flatMap(key => rows.get(key) ?? []),
     row => row.route.sni,
   )

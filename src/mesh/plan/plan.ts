@@ -4,7 +4,6 @@
  * contexts and connection pools stay valid. Contradictory resources (a peer's name in another trust domain, two owners of one SNI) are
  * refused and listed in `problems`; the rest of the plan works.
  */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { changedKeys, patched } from '../../lib/collections/map-versions.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { compileIntentions, type Authorizer } from '../authorization/authorize.ts'
@@ -539,7 +538,7 @@ class Compiler {
   /** Returns the names of the upstreams that use each list of endpoints, so that a changed list costs no visit to the other upstreams. */
   #endpointUsers(changed: ReadonlySet<string>): ReadonlyMap<string, readonly string[]> {
     const found = [...changed].flatMap(name => valueOf(this.#resources, 'upstream', name) ?? [])
-    const joined = groupBy(found, ({ value }) => value.endpoints)
+    const joined = Map.groupBy(found, ({ value }) => value.endpoints)
     const left = [...changed].flatMap(name => this.#previous?.upstreams.get(name)?.resource.endpoints ?? [])
     return this.#patch<readonly string[]>('endpoint-users', [...joined.keys(), ...left], (list, before = []) => {
       const users = before.filter(name => !changed.has(name)).concat(joined.get(list)?.map(({ name }) => name) ?? [])

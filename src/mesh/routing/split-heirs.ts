@@ -2,7 +2,6 @@
  * Finds the splits that take over the calls of a split that cannot serve: those that lead to the same service, here or in a peer, and have a
  * weight. A split with a subset is a canary, and inherits nothing.
  */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { scaledWeight } from '../config/routing-entry.ts'
 import { nameKey } from '../names/service-name.ts'
 import type { ChainNode, ChainTarget } from './discovery-chain.ts'
@@ -20,7 +19,7 @@ export function withHeirs(
     const { service, serviceSubset } = targetOf(nextNode)
     return scaledWeight(weight) > 0 && !definition.serviceSubset && (!serviceSubset || serviceSubset === defaultSubsetOf(service))
   }
-  const groups = [...groupBy(splits, serviceOf)].filter(([, all]) => all.length > 1 && all.some(mayInherit))
+  const groups = [...Map.groupBy(splits, serviceOf)].filter(([, all]) => all.length > 1 && all.some(mayInherit))
   const numbers = new Map(groups.map(([service], group) => [service, group]))
   return splits.map(split => {
     const group = numbers.get(serviceOf(split))

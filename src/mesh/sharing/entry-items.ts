@@ -1,5 +1,4 @@
 /** Splits a config entry into the items that commands and Kubernetes resources write independently, and joins them again. */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { nameKey } from '../names/service-name.ts'
 import { configEntryKinds, type ConfigEntry, type EntryOf } from '../config/config-entry.ts'
@@ -142,7 +141,7 @@ export function entryOfItems(kind: ItemKind, name: string, items: readonly Item[
     return { ...entry, services }
   }
   if (entry.kind === 'imported-services') {
-    const exceptions = [...groupBy(of('exception'), each => each.peer)].flatMap(([peer, items]) =>
+    const exceptions = [...Map.groupBy(of('exception'), each => each.peer)].flatMap(([peer, items]) =>
       byService(items).map(rows => ({ peer, name: rows[0]!.service, callers: rows.map(each => each.caller) })),
     )
     return {

@@ -5,7 +5,6 @@
  * An expanded entry remembers its written form, also in a copy that a spread has made. Code may therefore edit the named items of an
  * expanded entry, and `asWritten` turns the result back into an entry to store. Edits of derived items are lost.
  */
-import { groupBy } from '../../lib/collections/group-by.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf, ExportedServices } from '../config/config-entry.ts'
 import { expiryMsOf, type IntentionSource, type ServiceIntentions } from '../config/intention-entry.ts'
 import { precedenceOf } from '../config/intention.ts'
@@ -139,7 +138,7 @@ function expandedSources(
   for (const source of entry.sources)
     for (const member of source.samenessGroup ? members(source.samenessGroup) : [])
       byMember.set(memberKey(member), [...(byMember.get(memberKey(member)) ?? []), derivedSource(source, member)])
-  const [own, ofWildcard] = [entry, wildcard].map(each => groupBy(namedSources(each), memberKey)) as [SourcesByMember, SourcesByMember]
+  const [own, ofWildcard] = [entry, wildcard].map(each => Map.groupBy(namedSources(each), memberKey)) as [SourcesByMember, SourcesByMember]
   const derived = [...byMember].flatMap(([key, sources]) =>
     applicable(sources, { service: entry.name, own: own.get(key) ?? [], ofWildcard: ofWildcard.get(key) ?? [] }),
   )
@@ -178,7 +177,7 @@ interface Named {
  */
 function applicable(derived: readonly StoredSource[], { service, own, ofWildcard }: Named): StoredSource[] {
   const isNamed = (name: string) => own.some(each => each.name === name)
-  const sources = [...groupBy(derived, each => each.name)].flatMap(([name, rivals]) => (isNamed(name) ? [] : strictest(rivals)))
+  const sources = [...Map.groupBy(derived, each => each.name)].flatMap(([name, rivals]) => (isNamed(name) ? [] : strictest(rivals)))
   if (![...own, ...ofWildcard].some(isRevocation)) return sources
   const isRevoked = (name: string) => {
     const matching = [own, ofWildcard].flatMap(list =>

@@ -4,7 +4,6 @@
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -136,7 +135,7 @@ function portRecords(name: string, { address, port }: { address: string; port: n
  */
 function tableOf({ names: known, self }: SidecarPlan): Map<string, string> {
   const entries: { host: string; address: string; rank: number }[] = [{ host: probe.name, address: probe.address, rank: 0 }]
-  const imported = groupBy(self.importedHosts ?? [], each => each.peer)
+  const imported = Map.groupBy(self.importedHosts ?? [], each => each.peer)
   // A partner chooses the hosts of a pattern, and must not take one that the operator has given to another service.
   const exact = new Set(self.importedHosts?.map(each => each.host))
   for (const key of [...known.keys()].sort()) {

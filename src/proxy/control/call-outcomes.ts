@@ -3,7 +3,6 @@
  * nothing about rare calls. It compares samples of the counters, so a request costs nothing.
  */
 import { LRUCache } from 'lru-cache'
-import { groupBy } from '../../lib/collections/group-by.ts'
 import { isHttpLike } from '../../mesh/config/protocol.ts'
 import { isRefusal, type Plan, type SidecarPlan } from '../../mesh/plan/plan.ts'
 import { names, type UpstreamName } from '../../mesh/snapshot/snapshot.ts'
@@ -62,7 +61,7 @@ export class CallOutcomes {
     const note = (side: Row['side'], name: UpstreamName, calls: Calls) => this.#note(side, name, calls, after.atMs)
     note('app', { service: '', peer: '' }, ofApp(inbound, denied, plan.l7))
     const answered = answeredBetween(before, after)
-    for (const [key, rows] of groupBy(upstreams, each => names.of(each)))
+    for (const [key, rows] of Map.groupBy(upstreams, each => names.of(each)))
       note('upstream', rows[0]!, ofUpstream(rows, isHttpUpstream(key, plan) || Boolean(after.counts.get(key)?.requests), answered.get(key)))
     const denials = new Map(deniedCallers.toReversed().map(each => [names.of(each), each]))
     const served = servedCallers(before, after)

@@ -18,6 +18,8 @@ import type { MuxSession } from './session.ts'
 const bulkBytes = 4 * initialWindow
 
 export class MuxStream extends EventEmitter implements ByteStream {
+  /** The generic signature of EventEmitter cannot be called on a union with a socket. */
+  declare once: (event: string | symbol, listener: (...args: any[]) => void) => this
   id: number
   session: MuxSession
   readonly copies = true

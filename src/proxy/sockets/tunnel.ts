@@ -133,7 +133,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     } else side.on('end', () => (endedByReset(side) ? stop(true) : other.end()))
     // A paused socket without unread bytes still emits its end, possibly while the other side was being dialed.
     if (side.readableEnded) other.end()
-    side.on('error', broke)
+    ;(side as ByteStream).on('error', broke)
     side.on('close', () => {
       // After an ordinary end, the other side closes by itself once its last bytes are written.
       if (other.destroyed || !side.readableEnded) broke()

@@ -135,7 +135,7 @@ function askTcp({ host, port }: Address, message: Buffer, offer: (reply: Buffer)
   socket.on('error', () => fail())
   socket.on('close', () => fail())
   socket.on('connect', () => socket.write(Buffer.concat([Buffer.from([message.length >> 8, message.length & 0xff]), message])))
-  socket.on('data', chunk => {
+  socket.on('data', (chunk: Buffer) => {
     received = Buffer.concat([received, chunk])
     if (received.length < 2) return
     const end = 2 + received.readUInt16BE(0)

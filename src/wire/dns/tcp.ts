@@ -113,7 +113,7 @@ function serve(socket: Socket, { respond, clock }: TcpOptions): void {
     ended = true
     void next()
   })
-  socket.on('data', chunk => {
+  socket.on('data', (chunk: Buffer) => {
     // Stop reading until the received messages are answered.
     socket.pause()
     received = received.length === 0 ? chunk : Buffer.concat([received, chunk])

@@ -10,7 +10,7 @@ import {
   createHmac,
   timingSafeEqual,
   verify,
-  type JsonWebKey,
+  type webcrypto,
   type KeyObject,
 } from 'node:crypto'
 import { LRUCache } from 'lru-cache'
@@ -30,6 +30,8 @@ import {
   type TokenReader,
 } from '../../mesh/authorization/jwt.ts'
 import type { JwtProviderResource } from '../../mesh/snapshot/snapshot.ts'
+
+type JsonWebKey = webcrypto.JsonWebKey & { kid?: unknown }
 
 export const verifierLimits = { keys: 64, remembered: 1024, tokensPerRequest: 4 } as const
 

@@ -194,7 +194,7 @@ await t.test('the refusal of a login by form post advises a command that admits 
 })
 
 await t.test('check names the Node to install only if this one crashes on certificates', async t => {
-  t.equal((await acme.run('check')).stdout.includes('install Node 24.22.3'), crashesOnCurves(process.version))
+  t.equal((await acme.run('check')).stdout.includes('install Node 26.15.1'), crashesOnCurves(process.version))
 })
 
 await t.test("resolve gives this host's port, and the service behind each of its addresses", async t => {

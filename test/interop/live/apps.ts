@@ -3,7 +3,7 @@
  * saw and whose it is, so that a caller knows where its call ended.
  */
 import { createServer as createHttpServer, type IncomingHttpHeaders } from 'node:http'
-import { createServer as createHttp2Server, type ServerHttp2Session } from 'node:http2'
+import { createServer as createHttp2Server, type ServerHttp2Session, type ServerHttp2Stream } from 'node:http2'
 import { createServer as createTcpServer, type AddressInfo, type Server, type Socket } from 'node:net'
 
 export interface Seen {
@@ -49,7 +49,7 @@ export async function startApps(owner: string): Promise<Apps> {
     session.on('close', () => sessions.delete(session))
     session.on('error', () => {})
   })
-  http2.on('stream', (stream, headers) => {
+  http2.on('stream', (stream: ServerHttp2Stream, headers) => {
     const isGrpc = headers['content-type'] === 'application/grpc'
     const chunks: Buffer[] = []
     stream.on('error', () => {})

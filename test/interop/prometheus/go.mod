@@ -1,6 +1,6 @@
 module isthmus.test/interop/prometheus
 
-go 1.21
+go 1.27
 
 require (
 	github.com/go-kit/log v0.2.1

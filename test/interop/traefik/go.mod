@@ -1,6 +1,6 @@
 module isthmus.test/interop/traefik
 
-go 1.22
+go 1.27
 
 require (
 	github.com/traefik/paerser v0.2.0

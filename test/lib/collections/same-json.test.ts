@@ -13,10 +13,10 @@ const { value } = fc.letrec(tie => ({
   }),
 }))
 
-t.test('random values are compared as their JSON is', t => {
+t.test('random values are compared as their JSON is', async t => {
   let same = 0
   const read = (each: unknown) => JSON.parse(JSON.stringify(each)) as unknown
-  fc.assert(
+  await fc.assert(
     fc.property(value, value, (a, b) => {
       const expected = isDeepStrictEqual(read(a), read(b))
       if (expected) same += 1
@@ -25,7 +25,6 @@ t.test('random values are compared as their JSON is', t => {
     { seed: 1, numRuns: 5000 },
   )
   t.ok(same > 100, `${same} pairs are equal`)
-  t.end()
 })
 
 t.test('ignored members are those of the outermost value', t => {

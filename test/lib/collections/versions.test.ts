@@ -14,11 +14,11 @@ const { members } = fc.letrec(tie => ({
   }),
 }))
 const read = (value: unknown): unknown => JSON.parse(JSON.stringify(value))
-const holds = (property: fc.IRawProperty<any>) => fc.assert(property, { seed: 1, numRuns: 3000 })
+const holds = (property: fc.Property<any>) => fc.assert(property, { seed: 1, numRuns: 3000 })
 
 t.test('the next version of a value is what its JSON would give', async t => {
   const isAsRead = (before: object, next: object) => isDeepStrictEqual(nextVersion(read(before), next), read(next))
-  t.doesNotThrow(() => holds(fc.property(members, members, isAsRead)), 'for random pairs')
+  await t.resolves(holds(fc.property(members, members, isAsRead)), 'for random pairs')
 })
 
 t.test('the next version has the unchanged parts of the previous one', async t => {
@@ -36,7 +36,7 @@ t.test('a list is restored from the common ends and its middle', async t => {
     const [head, tail] = commonEnds(before, after)
     return isDeepStrictEqual(spliced(before, [head, tail], after.slice(head, after.length - tail)), after)
   }
-  t.doesNotThrow(() => holds(fc.property(list, list, isRestored)), 'for random pairs')
+  await t.resolves(holds(fc.property(list, list, isRestored)), 'for random pairs')
   t.strictSame(commonEnds([1, 2, 3, 4], [1, 5, 4]), [1, 1], 'a change in the middle')
   t.strictSame(commonEnds([1], [1, 1]), [1, 0], 'an item counts for one end only')
 })
@@ -67,7 +67,7 @@ t.test('cached JSON is that of JSON.stringify, through any changes of a list', a
       return isDeepStrictEqual(JSON.parse(new TextDecoder().decode(encodeCached(value))), read(value))
     })
   }
-  t.doesNotThrow(() => fc.assert(fc.property(fc.array(edit, { minLength: 20, maxLength: 20 }), isExact), { seed: 1, numRuns: 100 }))
+  await t.resolves(fc.assert(fc.property(fc.array(edit, { minLength: 20, maxLength: 20 }), isExact), { seed: 1, numRuns: 100 }))
 })
 
 t.test('all versions of a patched map keep their entries, in order, and their differences are found', async t => {
@@ -101,5 +101,5 @@ t.test('all versions of a patched map keep their entries, in order, and their di
     ),
     { minLength: 40, maxLength: 40 },
   )
-  t.doesNotThrow(() => fc.assert(fc.property(steps, isExact), { seed: 1, numRuns: 60 }))
+  await t.resolves(fc.assert(fc.property(steps, isExact), { seed: 1, numRuns: 60 }))
 })

@@ -139,7 +139,7 @@ void t.test('a long hostile text ends in a blink', t => {
   t.end()
 })
 
-void t.test('what is written as HCL comes back, and random text never throws', t => {
+void t.test('what is written as HCL comes back, and random text never throws', async t => {
   const text = fc.string({ unit: 'grapheme' })
   const { value } = fc.letrec<{ value: Hcl; map: { [key: string]: Hcl } }>(tie => ({
     value: fc.oneof(
@@ -153,7 +153,7 @@ void t.test('what is written as HCL comes back, and random text never throws', t
     ),
     map: fc.dictionary(text, tie('value'), { maxKeys: 4 }),
   }))
-  fc.assert(
+  await fc.assert(
     fc.property(fc.dictionary(text, value), map => {
       const parsed = parseHcl(
         Object.entries(map)
@@ -165,7 +165,7 @@ void t.test('what is written as HCL comes back, and random text never throws', t
     { numRuns: runs / 10 },
   )
   const piece = fc.constantFrom('a', ' = ', '{', '}', '[', ']', ',', '"', '\n', '<<E\n', 'E', '${', '\\', '1', '#', '/*', '*/', 'true', '-')
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.oneof(
         fc.string(),
@@ -179,7 +179,6 @@ void t.test('what is written as HCL comes back, and random text never throws', t
     { numRuns: runs },
   )
   t.pass(`${runs} runs`)
-  t.end()
 })
 
 /** `${` cannot be escaped, so it is split. */

@@ -63,7 +63,7 @@ t.test('each step takes effect for its caller, and changes nothing for others', 
       })
     })
   })
-  t.doesNotThrow(() => fc.assert(property, { seed: 41, numRuns: 1000 }))
+  await t.resolves(fc.assert(property, { seed: 41, numRuns: 1000 }))
 })
 
 t.test('whatever peers hold, each gets its reserve, and the capacity is never exceeded', async t => {
@@ -85,5 +85,5 @@ t.test('whatever peers hold, each gets its reserve, and the capacity is never ex
       return fair.total <= capacity - reserve
     },
   )
-  t.doesNotThrow(() => fc.assert(property, { seed: 41, numRuns: 500 }))
+  await t.resolves(fc.assert(property, { seed: 41, numRuns: 500 }))
 })

@@ -57,7 +57,7 @@ const accesses = fc.constantFrom<Access>('read', 'list', 'write')
 
 t.test('a decision is that of a plain reading of the rules', async t => {
   const asked = fc.constantFrom<Resource>('key', 'service', 'intention')
-  fc.assert(
+  await fc.assert(
     fc.property(policies, asked, accesses, names, fc.boolean(), (given, about, access, name, open) => {
       const level = plainly(given, about, name)
       const wanted = level === undefined ? open : includes(level, access)
@@ -71,7 +71,7 @@ t.test('a decision is that of a plain reading of the rules', async t => {
 t.test('what is allowed for all names is allowed for each, and what is for none is for no one', async t => {
   // Longer than any rule, so that there is a name for every combination that rules can make.
   const tails = ['', 'a', 'b', 'B', '/', 'ab', 'a/b', 'bbbbbb', '/aaaaaa']
-  fc.assert(
+  await fc.assert(
     fc.property(policies, resource, accesses, names, fc.boolean(), (given, about, access, prefix, open) => {
       const compiled = compileRules('x', given, open ? 'allow' : 'deny')
       const mentioned = given.flatMap(policy => policy.named.map(each => each.name))

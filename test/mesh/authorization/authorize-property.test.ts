@@ -119,33 +119,35 @@ const request = fc.option(fc.record({ method: fc.constantFrom('GET', 'PUT'), pat
 
 const numRuns = process.env.ISTHMUS_DEEP === '1' ? 300_000 : 10_000
 
-t.test('compiled rules allow exactly what a scan in order allows', t => {
-  fc.assert(
-    fc.property(fc.array(source, { maxLength: 8 }), context, caller, request, (sources, context, caller, request) => {
-      const decision = compileIntentions(sources, context).authorize(caller, request)
-      return decision.allow === reference(sources, context, caller, request) && !(decision.allow && decision.malformed)
-    }),
-    { numRuns },
+t.test('compiled rules allow exactly what a scan in order allows', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.array(source, { maxLength: 8 }), context, caller, request, (sources, context, caller, request) => {
+        const decision = compileIntentions(sources, context).authorize(caller, request)
+        return decision.allow === reference(sources, context, caller, request) && !(decision.allow && decision.malformed)
+      }),
+      { numRuns },
+    ),
   )
-  t.end()
 })
 
-t.test('a source of a peer never changes what a local caller may do, nor one of another peer', t => {
-  fc.assert(
-    fc.property(fc.array(source, { maxLength: 8 }), context, caller, request, (sources, context, caller, request) => {
-      const all = compileIntentions(sources, context).authorize(caller, request)
-      const own = compileIntentions(
-        sources.filter(each => (each.peer ?? '') === caller.peer),
-        context,
-      ).authorize(caller, request)
-      return all.allow === own.allow && all.rule === own.rule
-    }),
-    { numRuns: numRuns / 4 },
+t.test('a source of a peer never changes what a local caller may do, nor one of another peer', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.array(source, { maxLength: 8 }), context, caller, request, (sources, context, caller, request) => {
+        const all = compileIntentions(sources, context).authorize(caller, request)
+        const own = compileIntentions(
+          sources.filter(each => (each.peer ?? '') === caller.peer),
+          context,
+        ).authorize(caller, request)
+        return all.allow === own.allow && all.rule === own.rule
+      }),
+      { numRuns: numRuns / 4 },
+    ),
   )
-  t.end()
 })
 
-t.test('any text as a forwarded caller is judged without a throw and lets nobody in', t => {
+t.test('any text as a forwarded caller is judged without a throw and lets nobody in', async t => {
   const gateway = 'spiffe://own.consul/gateway/mesh/dc/dc1'
   const compiled = compileIntentions([], {
     localTrustDomain: 'own.consul',
@@ -165,10 +167,11 @@ t.test('any text as a forwarded caller is judged without a throw and lets nobody
     '"',
     ' ',
   )
-  fc.assert(
-    fc.property(fc.array(piece, { maxLength: 8 }), pieces => {
-      return !compiled.authorizeForwarded(tlsPeer, pieces.join(''), undefined).allow
-    }),
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.array(piece, { maxLength: 8 }), pieces => {
+        return !compiled.authorizeForwarded(tlsPeer, pieces.join(''), undefined).allow
+      }),
+    ),
   )
-  t.end()
 })

@@ -59,5 +59,5 @@ t.test('none allows no request, all denies none, and the same source decides', a
         assert.deepEqual([deciding?.sourceName, deciding?.destinationName], [found.source?.name, found.source?.destination])
       }
   })
-  t.doesNotThrow(() => fc.assert(property, { seed: 7, numRuns: 1000 }))
+  await t.resolves(fc.assert(property, { seed: 7, numRuns: 1000 }))
 })

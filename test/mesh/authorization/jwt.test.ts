@@ -28,12 +28,12 @@ t.test('a token has three parts in base64url, two of them objects', async t => {
 })
 
 t.test('any text is a token or none', async t => {
-  fc.assert(
+  await fc.assert(
     fc.property(fc.string(), text => parseToken(text) === undefined || text.split('.').length === 3),
     { numRuns: 300 },
   )
   const base64 = fc.stringMatching(/^[A-Za-z0-9_-]{0,30}$/)
-  fc.assert(
+  await fc.assert(
     fc.property(base64, base64, base64, (...parts) => void parseToken(parts.join('.'))),
     { numRuns: 300 },
   )

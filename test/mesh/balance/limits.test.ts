@@ -5,34 +5,35 @@ import { defaultRetryLimits } from '../../../src/mesh/routing/balance-settings.t
 import { RetryBudget } from '../../../src/mesh/balance/retry-budget.ts'
 import * as fc from '../../support/fast-check.ts'
 
-t.test('no count is ever over its limit, whatever begins and ends', t => {
+t.test('no count is ever over its limit, whatever begins and ends', async t => {
   const limit = fc.integer({ min: 0, max: 4 })
   const steps = fc.array(fc.constantFrom('request', 'pending', 'connection', '-request', '-pending', '-connection'), { maxLength: 60 })
-  fc.assert(
-    fc.property(limit, limit, limit, steps, (maxConcurrentRequests, maxPendingRequests, maxConnections, list) => {
-      const circuit = new Circuit({ maxConcurrentRequests, maxPendingRequests, maxConnections })
-      const open = { request: 0, pending: 0, connection: 0 }
-      const begin = {
-        request: () => circuit.beginRequest(),
-        pending: () => circuit.beginPending(),
-        connection: () => circuit.beginConnection(),
-      }
-      const end = { request: () => circuit.endRequest(), pending: () => circuit.endPending(), connection: () => circuit.endConnection() }
-      for (const step of list) {
-        const what = step.replace('-', '') as keyof typeof open
-        if (step === what) {
-          const limitOf = { request: maxConcurrentRequests, pending: maxPendingRequests, connection: maxConnections }[what]
-          if (begin[what]() !== open[what] < limitOf) return false
-          if (open[what] < limitOf) open[what] += 1
-        } else if (open[what] > 0) {
-          end[what]()
-          open[what] -= 1
+  await t.resolves(
+    fc.assert(
+      fc.property(limit, limit, limit, steps, (maxConcurrentRequests, maxPendingRequests, maxConnections, list) => {
+        const circuit = new Circuit({ maxConcurrentRequests, maxPendingRequests, maxConnections })
+        const open = { request: 0, pending: 0, connection: 0 }
+        const begin = {
+          request: () => circuit.beginRequest(),
+          pending: () => circuit.beginPending(),
+          connection: () => circuit.beginConnection(),
         }
-      }
-      return circuit.requests === open.request && circuit.pending === open.pending && circuit.connections === open.connection
-    }),
+        const end = { request: () => circuit.endRequest(), pending: () => circuit.endPending(), connection: () => circuit.endConnection() }
+        for (const step of list) {
+          const what = step.replace('-', '') as keyof typeof open
+          if (step === what) {
+            const limitOf = { request: maxConcurrentRequests, pending: maxPendingRequests, connection: maxConnections }[what]
+            if (begin[what]() !== open[what] < limitOf) return false
+            if (open[what] < limitOf) open[what] += 1
+          } else if (open[what] > 0) {
+            end[what]()
+            open[what] -= 1
+          }
+        }
+        return circuit.requests === open.request && circuit.pending === open.pending && circuit.connections === open.connection
+      }),
+    ),
   )
-  t.end()
 })
 
 t.test('retries are a share of what is under way, a few always, and end', t => {

@@ -52,7 +52,7 @@ for (const policy of balancePolicies) {
   })
 
   t.test(`${policy}: there is a pick while one is left anywhere`, async () => {
-    fc.assert(
+    await fc.assert(
       fc.property(fc.uniqueArray(fc.integer({ min: 1, max: 6 }), { maxLength: 6 }), fc.boolean(), (skipped, here) => {
         const picker = pickerOf(scene(here), balanced({ policy }), undefined, seeded())
         const skip = ({ port }: Endpoint) => skipped.includes(port)

@@ -30,21 +30,22 @@ for (const policy of balancePolicies) {
     t.end()
   })
 
-  t.test(`${policy}: what is skipped is passed over, and there is a pick while one is left`, t => {
+  t.test(`${policy}: what is skipped is passed over, and there is a pick while one is left`, async t => {
     const some = fc.uniqueArray(fc.integer({ min: 1, max: 12 }), { maxLength: 12 })
-    fc.assert(
-      fc.property(some, fc.nat(), (skipped, seed) => {
-        const picker = pickerOf(endpoints(12), balance(policy), undefined, seeded(seed))
-        const skip = ({ port }: Endpoint) => skipped.includes(port)
-        for (let i = 0; i < 20; i++) {
-          const picked = picker.pick(skip, mix(i))
-          if (skipped.length === 12 ? picked !== undefined : picked === undefined || skip(picked)) return false
-        }
-        return true
-      }),
-      { numRuns: hashing.includes(policy) ? 30 : 200 },
+    await t.resolves(
+      fc.assert(
+        fc.property(some, fc.nat(), (skipped, seed) => {
+          const picker = pickerOf(endpoints(12), balance(policy), undefined, seeded(seed))
+          const skip = ({ port }: Endpoint) => skipped.includes(port)
+          for (let i = 0; i < 20; i++) {
+            const picked = picker.pick(skip, mix(i))
+            if (skipped.length === 12 ? picked !== undefined : picked === undefined || skip(picked)) return false
+          }
+          return true
+        }),
+        { numRuns: hashing.includes(policy) ? 30 : 200 },
+      ),
     )
-    t.end()
   })
 
   t.test(`${policy}: shares are the weights`, t => {

@@ -84,19 +84,20 @@ t.test('a name or path that would break the line makes no cookie', t => {
   t.end()
 })
 
-t.test('whatever a caller sends is hashed or not, and never an exception', t => {
+t.test('whatever a caller sends is hashed or not, and never an exception', async t => {
   const policies: Given[] = [
     { field: 'cookie', name: 'sid', generate: { ttlMs: 1, path: '/' } },
     { field: 'query_parameter', name: 'id' },
     { field: 'header', name: 'h' },
   ]
   const text = fc.string({ unit: 'binary', maxLength: 60 })
-  fc.assert(
-    fc.property(text, text, text, (cookie, query, h) => {
-      const { hash, setCookie } = affinityOf(policies, { headers: { cookie, h }, target: `/?${query}` })
-      return hash !== undefined && Number.isInteger(hash) && hash >= 0 && hash < 2 ** 32 && !/[\r\n]/.test(setCookie)
-    }),
-    { numRuns: process.env['ISTHMUS_DEEP'] ? 100_000 : 500 },
+  await t.resolves(
+    fc.assert(
+      fc.property(text, text, text, (cookie, query, h) => {
+        const { hash, setCookie } = affinityOf(policies, { headers: { cookie, h }, target: `/?${query}` })
+        return hash !== undefined && Number.isInteger(hash) && hash >= 0 && hash < 2 ** 32 && !/[\r\n]/.test(setCookie)
+      }),
+      { numRuns: process.env['ISTHMUS_DEEP'] ? 100_000 : 500 },
+    ),
   )
-  t.end()
 })

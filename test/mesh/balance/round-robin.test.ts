@@ -51,20 +51,21 @@ t.test('a picker goes on where the one that it replaces stood', t => {
   t.end()
 })
 
-t.test('over one round every endpoint has exactly its share', t => {
+t.test('over one round every endpoint has exactly its share', async t => {
   const weights = fc.array(fc.integer({ min: 1, max: 200 }), { minLength: 1, maxLength: 6 })
-  fc.assert(
-    fc.property(weights, list => {
-      const clamped = list.map(weight => Math.min(weight, maxWeight))
-      const total = clamped.reduce((sum, weight) => sum + weight, 0)
-      const picker = new RoundRobin(list.map((weight, i) => endpoint(String(i), weight)))
-      const counts = list.map(() => 0)
-      for (let i = 0; i < total; i++) counts[Number(picker.pick()!.id)]! += 1
-      return counts.every((count, i) => count === clamped[i])
-    }),
-    { numRuns: 200 },
+  await t.resolves(
+    fc.assert(
+      fc.property(weights, list => {
+        const clamped = list.map(weight => Math.min(weight, maxWeight))
+        const total = clamped.reduce((sum, weight) => sum + weight, 0)
+        const picker = new RoundRobin(list.map((weight, i) => endpoint(String(i), weight)))
+        const counts = list.map(() => 0)
+        for (let i = 0; i < total; i++) counts[Number(picker.pick()!.id)]! += 1
+        return counts.every((count, i) => count === clamped[i])
+      }),
+      { numRuns: 200 },
+    ),
   )
-  t.end()
 })
 
 t.test('very many endpoints of odd weights get one turn each', t => {

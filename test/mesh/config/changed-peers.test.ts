@@ -40,7 +40,7 @@ for (const [kind, { pairs, partOf }] of Object.entries(kinds)) {
         return left!.flat().length === 0 && isDeepStrictEqual(all![0], all![1])
       })
     }
-    fc.assert(fc.property(pairs as fc.Arbitrary<object[]>, holds), { seed: 1, numRuns: 3000 })
+    await fc.assert(fc.property(pairs as fc.Arbitrary<object[]>, holds), { seed: 1, numRuns: 3000 })
     t.ok(absent > 1000, `${absent} peers were left out`)
   })
 }

@@ -11,5 +11,5 @@ t.test('it matches exactly the texts that are not listed', async t => {
     text,
     (listed, name) => RE2JS.compile(allBut(listed)).matches(name) !== listed.includes(name),
   )
-  t.doesNotThrow(() => fc.assert(property, { numRuns: 2000 }))
+  await t.resolves(fc.assert(property, { numRuns: 2000 }))
 })

@@ -64,5 +64,5 @@ t.test('names, values and the order of cookies never change', async t => {
     restoreScheme(head, 'localhost')
     return pairs(head.headers.filter((_, at) => at % 2 === 1)) === pairs(cookies)
   })
-  t.doesNotThrow(() => fc.assert(property))
+  await t.resolves(fc.assert(property))
 })

@@ -98,33 +98,35 @@ t.test('a regex for a final slash loses its anchors, but no literal dollar sign'
   t.end()
 })
 
-t.test('normalising again changes nothing, and leaves no dot segment, double slash or needless escape', t => {
+t.test('normalising again changes nothing, and leaves no dot segment, double slash or needless escape', async t => {
   const piece = fc.constantFrom('a', '.', '..', '/', '//', '%2e', '%2E', '%2f', '%61', '%41', '%25', '%c3', '\\', ';', '~')
-  fc.assert(
-    fc.property(fc.array(piece, { maxLength: 12 }), pieces => {
-      const judged = judgePath(`/${pieces.join('')}`)
-      if (judged === undefined) return true
-      const again = judgePath(judged.normalised)
-      return (
-        again?.normalised === judged.normalised &&
-        again.decoded === judged.decoded &&
-        !/\/\/|\/\.\.?(?:\/|$)|%61|%2e/i.test(judged.normalised) &&
-        !/\/\/|\/\.\.?(?:\/|$)|\\/.test(judged.loose)
-      )
-    }),
-    { numRuns: process.env.ISTHMUS_DEEP === '1' ? 100_000 : 3000 },
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.array(piece, { maxLength: 12 }), pieces => {
+        const judged = judgePath(`/${pieces.join('')}`)
+        if (judged === undefined) return true
+        const again = judgePath(judged.normalised)
+        return (
+          again?.normalised === judged.normalised &&
+          again.decoded === judged.decoded &&
+          !/\/\/|\/\.\.?(?:\/|$)|%61|%2e/i.test(judged.normalised) &&
+          !/\/\/|\/\.\.?(?:\/|$)|\\/.test(judged.loose)
+        )
+      }),
+      { numRuns: process.env.ISTHMUS_DEEP === '1' ? 100_000 : 3000 },
+    ),
   )
-  t.end()
 })
 
-t.test('any text is judged without a throw, and a form never grows', t => {
-  fc.assert(
-    fc.property(fc.string({ unit: 'binary', maxLength: 64 }), text => {
-      const judged = judgePath(text)
-      return judged === undefined || (judged.normalised.length <= text.length && judged.decoded.length <= judged.normalised.length)
-    }),
+t.test('any text is judged without a throw, and a form never grows', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.string({ unit: 'binary', maxLength: 64 }), text => {
+        const judged = judgePath(text)
+        return judged === undefined || (judged.normalised.length <= text.length && judged.decoded.length <= judged.normalised.length)
+      }),
+    ),
   )
-  t.end()
 })
 
 t.test('text of a configuration is compared as the bytes that a client sends', t => {

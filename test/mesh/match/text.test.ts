@@ -12,8 +12,8 @@ import { rewritten } from '../../../src/mesh/routing/routing.ts'
 import { RouteTable } from '../../../src/mesh/routing/route-table.ts'
 import * as fc from '../../support/fast-check.ts'
 
-t.test('UTF-8 is read as it is written, and every other byte has a reading too', t => {
-  fc.assert(fc.property(fc.string({ unit: 'binary' }), text => textOf(byteString(text)) === Buffer.from(text).toString()))
+t.test('UTF-8 is read as it is written, and every other byte has a reading too', async t => {
+  await fc.assert(fc.property(fc.string({ unit: 'binary' }), text => textOf(byteString(text)) === Buffer.from(text).toString()))
   const cases: [string, string, string][] = [
     ['\xe9quipe', 'équipe', 'Latin-1'],
     ['\xc3\xa9quipe-\xff', 'équipe-ÿ', 'a broken byte spoils no other'],
@@ -25,7 +25,6 @@ t.test('UTF-8 is read as it is written, and every other byte has a reading too',
     ['\xf8\x88', 'ø\x88', 'no lead byte'],
   ]
   for (const [bytes, text, name] of cases) t.equal(textOf(bytes), text, name)
-  t.end()
 })
 
 const matches = (match: Omit<HeaderMatch, 'name'>, value: string): boolean => {

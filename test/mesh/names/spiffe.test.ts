@@ -57,23 +57,25 @@ t.test('anything else is no id', t => {
   t.end()
 })
 
-t.test('a name that needs escaping survives the way there and back', t => {
-  fc.assert(
-    fc.property(fc.string({ minLength: 1, maxLength: 40 }), service => {
-      const identity = parseSpiffeId(serviceId(td, 'dc2', service))
-      return identity?.kind === 'service' && identity.service === service
-    }),
+t.test('a name that needs escaping survives the way there and back', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.string({ minLength: 1, maxLength: 40 }), service => {
+        const identity = parseSpiffeId(serviceId(td, 'dc2', service))
+        return identity?.kind === 'service' && identity.service === service
+      }),
+    ),
   )
-  t.end()
 })
 
-t.test('no text makes the reader throw', t => {
-  fc.assert(
-    fc.property(fc.string({ maxLength: 60 }), text => {
-      parseSpiffeId(text)
-      parseSpiffeId(`spiffe://${td}/${text}`)
-      return trustDomainOf(`spiffe://${td}/${text}`) === td
-    }),
+t.test('no text makes the reader throw', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.string({ maxLength: 60 }), text => {
+        parseSpiffeId(text)
+        parseSpiffeId(`spiffe://${td}/${text}`)
+        return trustDomainOf(`spiffe://${td}/${text}`) === td
+      }),
+    ),
   )
-  t.end()
 })

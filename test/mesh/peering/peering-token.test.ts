@@ -119,7 +119,7 @@ void t.test('addresses need a host and a port', async t => {
 })
 
 void t.test('base64 decoding agrees with Node on every input that both accept', async () => {
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 40 }), bytes => {
       const padded = Buffer.from(JSON.stringify({ ServerAddresses: ['h:1'], PeerID: Buffer.from(bytes).toString('hex') || 'x' }))
       const result = decodeToken(padded.toString('base64'))
@@ -129,6 +129,6 @@ void t.test('base64 decoding agrees with Node on every input that both accept', 
 })
 
 void t.test('arbitrary text never throws', async () => {
-  fc.assert(fc.property(fc.string(), text => typeof decodeToken(text).ok === 'boolean'))
-  fc.assert(fc.property(fc.json(), text => typeof decodeToken(Buffer.from(text).toString('base64')).ok === 'boolean'))
+  await fc.assert(fc.property(fc.string(), text => typeof decodeToken(text).ok === 'boolean'))
+  await fc.assert(fc.property(fc.json(), text => typeof decodeToken(Buffer.from(text).toString('base64')).ok === 'boolean'))
 })

@@ -109,8 +109,8 @@ function said(plan: Plan | undefined): unknown {
 
 const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 500
 
-t.test('a plan made from the one before says the same as one made afresh', t => {
-  fc.assert(
+t.test('a plan made from the one before says the same as one made afresh', async t => {
+  await fc.assert(
     fc.property(history, ([first, sets]) => {
       const resources = new Map<string, Resource>([['self/p', { ...first, version: JSON.stringify(first.value) } as unknown as Resource]])
       let plan: Plan | undefined
@@ -123,7 +123,6 @@ t.test('a plan made from the one before says the same as one made afresh', t => 
     }),
     { numRuns },
   )
-  t.end()
 })
 
 /** A valid route. Names collide often enough anyway. */
@@ -157,7 +156,7 @@ const honestUpstream = fc.record({ service, peer, endpoints: service }).map(valu
 t.test('valid upstreams follow every change of their endpoints and roots', async t => {
   const changes = fc.array(fc.oneof(honestUpstream, endpoints, roots), { minLength: 20, maxLength: 20 })
   let usable = 0
-  fc.assert(
+  await fc.assert(
     fc.property(self, changes, (first, list) => {
       const resources = new Map<string, Resource>()
       let plan: Plan | undefined
@@ -185,7 +184,7 @@ t.test('valid routes follow every change of their endpoints, roots, rivals and s
   const removed = added.map(each => ({ ...each, value: null }))
   const changes = fc.array(fc.oneof({ arbitrary: added, weight: 10 }, removed, gateway), { minLength: 30, maxLength: 30 })
   let served = 0
-  fc.assert(
+  await fc.assert(
     fc.property(gateway, changes, (first, list) => {
       const resources = new Map<string, Resource>()
       let plan: Plan | undefined
@@ -201,9 +200,9 @@ t.test('valid routes follow every change of their endpoints, roots, rivals and s
   t.ok(served > numRuns, 'the gateway had routes')
 })
 
-t.test('a gateway serves no name outside its owner’s trust domain, and none that two may claim', t => {
+t.test('a gateway serves no name outside its owner’s trust domain, and none that two may claim', async t => {
   let served = 0
-  fc.assert(
+  await fc.assert(
     fc.property(self, fc.array(fc.oneof(row, honestRow), { maxLength: 6 }), fc.array(roots, { maxLength: 1 }), (self, rows, odd) => {
       const gateway = { ...self, value: { ...self.value, kind: 'mesh-gateway' } }
       const list = [gateway, ...usualRoots, ...odd, ...rows].map(each => ({ version: '', ...each }) as unknown as Resource)
@@ -237,5 +236,4 @@ t.test('a gateway serves no name outside its owner’s trust domain, and none th
     { numRuns },
   )
   t.ok(served > numRuns / 2, 'and there was something to serve')
-  t.end()
 })

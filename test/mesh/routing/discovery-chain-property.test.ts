@@ -62,7 +62,7 @@ const entriesOf = fc
 
 t.test('a chain is whole, or there is a text that says why there is none', async t => {
   const outcomes = { chains: 0, problems: 0 }
-  fc.assert(
+  await fc.assert(
     fc.property(entriesOf, name, (entries, service) => {
       const compiled = compileChain({ service, datacenter: 'dc1', trustDomain: 'x.consul' }, entries)
       outcomes[compiled.ok ? 'chains' : 'problems'] += 1

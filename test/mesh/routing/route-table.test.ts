@@ -40,7 +40,7 @@ t.test('the table agrees with a scan', async t => {
     .record({ method: fc.constantFrom('GET', 'PUT'), path: pathOf, query: fc.constantFrom('', '?q', '?x=1'), x: fc.constantFrom('1', '2') })
     .map(({ method, path, query, x }): RouteFacts => ({ method, path, target: path + query, headers: ['x', x] }))
   const found = { some: 0, none: 0 }
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(match, { maxLength: 12 }), fc.array(facts, { minLength: 1, maxLength: 8 }), (routes, requests) => {
       const table = new RouteTable(routes, [])
       return requests.every(request => {

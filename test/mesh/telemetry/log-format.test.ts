@@ -99,7 +99,7 @@ t.test('any header or name is read back from one line without control characters
       const line = lines.line({ ...call, caller: `x${text}` }, requestWith({ a: byteString(`x${text}`) }))
       return /^[^\p{Cc}\p{Cf}\u2028]+\n$/u.test(line) && Object.values(JSON.parse(line) as object).every(value => value === `x${text}`)
     })
-  t.doesNotThrow(() => fc.assert(fc.property(fc.string({ unit }), holds), runs))
+  await t.resolves(fc.assert(fc.property(fc.string({ unit }), holds), runs))
 })
 
 t.test('any format is refused, or gives valid JSON', async t => {
@@ -129,7 +129,7 @@ t.test('any format is refused, or gives valid JSON', async t => {
       return error instanceof MeshError
     }
   }
-  t.doesNotThrow(() => fc.assert(fc.property(fc.string({ unit, maxLength: 6 }), fc.uint8Array(), holds), runs))
+  await t.resolves(fc.assert(fc.property(fc.string({ unit, maxLength: 6 }), fc.uint8Array(), holds), runs))
 })
 
 t.test('a line has nothing of the lines before it', async t => {
@@ -142,5 +142,5 @@ t.test('a line has nothing of the lines before it', async t => {
     return reused.line(call, ...requests) === requests.map(request => linesOf(format).line(call, request)).join('')
   }
   const requests = fc.array(fc.record({ a: value, b: value, c: value }).map(requestWith))
-  t.doesNotThrow(() => fc.assert(fc.property(requests, holds), { numRuns: runs.numRuns / 20 }))
+  await t.resolves(fc.assert(fc.property(requests, holds), { numRuns: runs.numRuns / 20 }))
 })

@@ -33,7 +33,7 @@ t.test('a damaged header gives valid ids or none', async t => {
     const found = [parseTraceparent(value), readB3(new Map([['b3', value.slice(3).replace(/01$/, '1')]]))]
     return found.every(each => each === undefined || /^(?:[0-9a-f]{16}){1,2} [0-9a-f]{16}$/.test(`${each.traceId} ${each.spanId}`))
   }
-  t.doesNotThrow(() => fc.assert(fc.property(fc.nat(55), fc.nat(17), fc.string({ unit: 'binary-ascii', maxLength: 3 }), holds), runs))
+  await t.resolves(fc.assert(fc.property(fc.nat(55), fc.nat(17), fc.string({ unit: 'binary-ascii', maxLength: 3 }), holds), runs))
 })
 
 t.test('zipkin and OTLP are understood, other tracers are refused by name', async t => {
@@ -85,5 +85,5 @@ t.test('any settings are valid, or refused with their key', async t => {
       : problem === undefined || /^\w+ is refused[ -~]+$/.test(problem)
   }
   const more = fc.dictionary(keys, fc.oneof(any, fc.json({ maxDepth: 2 })), { maxKeys: 1 })
-  t.doesNotThrow(() => fc.assert(fc.property(fc.constantFrom('zipkin', 'opentelemetry'), settings, more, holds), runs))
+  await t.resolves(fc.assert(fc.property(fc.constantFrom('zipkin', 'opentelemetry'), settings, more, holds), runs))
 })

@@ -21,7 +21,7 @@ const serverSni = peeringServerName(gatewaySelf().datacenter, westDomain)
 function helloFor(servername: string): Promise<Buffer> {
   return new Promise(resolve => {
     const server = createServer(socket =>
-      socket.once('data', hello => {
+      socket.once('data', (hello: Buffer) => {
         socket.destroy()
         server.close()
         resolve(hello)
@@ -40,7 +40,7 @@ async function endpoint(t: Test): Promise<{ port: number; sockets: Socket[]; ser
   const server = createServer({ allowHalfOpen: true }, socket => {
     sockets.push(socket)
     socket.on('error', () => {})
-    socket.on('data', chunk => chunks.push(chunk))
+    socket.on('data', (chunk: Buffer) => chunks.push(chunk))
   })
   await new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))
   t.teardown(() => {
@@ -76,7 +76,7 @@ async function start(t: Test, limits: Partial<GatewayLimits> = {}, logger = sile
       const socket = connect({ port: gateway.port('wan')!, host: '127.0.0.1', localAddress, allowHalfOpen: true })
       let text = ''
       let error = ''
-      socket.on('data', chunk => {
+      socket.on('data', (chunk: Buffer) => {
         text += chunk.toString()
       })
       socket.on('error', failure => {

@@ -93,7 +93,7 @@ t.test('any data in any chunks, cut anywhere, comes out as it went in', async t 
   const chunks = fc.array(
     fc.record({ data: fc.uint8Array({ minLength: 1, maxLength: 40 }), extension: fc.constantFrom('', ';a', ';b="c"') }),
   )
-  fc.assert(
+  await fc.assert(
     fc.property(chunks, fc.array(fc.nat({ max: 400 })), fc.boolean(), (parts, cuts, trailer) => {
       const end = trailer ? '0\r\nx: y\r\n\r\n' : '0\r\n\r\n'
       const text = (part: Uint8Array): string => Buffer.from(part).toString('latin1')

@@ -121,7 +121,7 @@ t.test('hostile input leaves memory flat', async t => {
     const { runInNewContext } = await import('node:vm')
     global.gc = runInNewContext('gc') as typeof global.gc
   }
-  const inputs = fc.sample(hostileRequests, { numRuns: 500, seed: 7 })
+  const inputs = await fc.sample(hostileRequests, { numRuns: 500, seed: 7 })
   const run = async (): Promise<void> => {
     for (const pieces of inputs) await weRead(pieces)
   }

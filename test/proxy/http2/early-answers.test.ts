@@ -3,6 +3,7 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import * as http2 from 'node:http2'
+import type { ServerHttp2Stream } from 'node:http2'
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net'
 import { fileURLToPath } from 'node:url'
 import t from 'tap'
@@ -27,7 +28,7 @@ async function listening(server: http2.Http2Server | Server): Promise<number> {
 /** Answers at any moment of the body, and sometimes ends its stream without an error right behind it. */
 function hasty(random: () => number): http2.Http2Server {
   const app = http2.createServer({ settings: { initialWindowSize: 20_000 } })
-  app.on('stream', stream => {
+  app.on('stream', (stream: ServerHttp2Stream) => {
     stream.on('error', () => {})
     const at = Math.floor(random() * 70_000)
     let heard = 0

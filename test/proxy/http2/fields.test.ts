@@ -31,7 +31,7 @@ const value = fc.oneof(
 const list = fc.array(fc.tuple(name, value), { maxLength: 30 })
 
 t.test('whatever is read, nothing hop-by-hop and nothing forged is shown', async t => {
-  fc.assert(
+  await fc.assert(
     fc.property(list, pairs => {
       const fields = read([...pseudo, ...pairs.flat()])
       if (typeof fields === 'number') return
@@ -66,7 +66,7 @@ t.test('an edit adds a field, or to the one cookie, and takes away what is spelt
 
 t.test('what is shown is what arrives', async t => {
   const [encoder, decoder] = [new HpackEncoder(), new HpackDecoder(4096)]
-  fc.assert(
+  await fc.assert(
     fc.property(list, pairs => {
       const fields = read([...pseudo, ...pairs.flat()])
       if (typeof fields === 'number') return

@@ -117,7 +117,7 @@ export async function startApp(
   options: ServerOptions = {},
 ): Promise<App> {
   const server = createServer(options)
-  server.on('stream', (stream, headers) => {
+  server.on('stream', (stream: ServerHttp2Stream, headers) => {
     stream.on('error', () => {})
     onStream(stream, headers)
   })

@@ -307,7 +307,7 @@ t.test('attacks', async t => {
       })
     const runs = deep ? 25_000 : 500
     for (const port of [gateway(), sidecar()]) {
-      const inputs = sample(tuple(uint8Array({ maxLength: 400 }), boolean(), boolean()), runs)
+      const inputs = await sample(tuple(uint8Array({ maxLength: 400 }), boolean(), boolean()), { numRuns: runs })
       for (let at = 0; at < runs; at += 50) {
         await Promise.all(
           inputs.slice(at, at + 50).map(([bytes, asTls, half]) => send(port, asTls ? Buffer.concat([hello, bytes]) : bytes, half)),
@@ -330,7 +330,7 @@ t.test('attacks', async t => {
     }
     const before = reached()
     const runs = deep ? 2000 : 60
-    const inputs = sample(uint8Array({ minLength: 1, maxLength: 300 }), runs)
+    const inputs = await sample(uint8Array({ minLength: 1, maxLength: 300 }), { numRuns: runs })
     for (let at = 0; at < runs; at += 10) {
       await Promise.all(
         inputs.slice(at, at + 10).map(

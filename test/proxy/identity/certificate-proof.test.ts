@@ -14,7 +14,7 @@ t.test('a damaged proof proves nothing but the chain that was signed', async t =
   const proof = createProof(near, 'client', { ...leaf, generation: '' })
   t.equal(provenChain(far, 'client', proof)?.join(), leaf.certPem, 'the intact proof is accepted')
   const chainStart = proof.indexOf('\n') + 1
-  const accepted = sample(tuple(uint8Array({ minLength: 3, maxLength: 8 }), boolean()), 1000)
+  const accepted = (await sample(tuple(uint8Array({ minLength: 3, maxLength: 8 }), boolean()), { numRuns: 1000 }))
     .map(([bytes, isInserted]) => {
       const [at, damage] = [Buffer.from(bytes).readUInt16BE() % proof.length, bytes.subarray(2)]
       return Buffer.concat([proof.subarray(0, at), damage, proof.subarray(isInserted ? at : at + damage.length)])

@@ -11,7 +11,7 @@ const deep = process.env['ISTHMUS_DEEP'] === '1'
 async function captureHello(servername: string | undefined, ALPNProtocols: string[] = []): Promise<Buffer> {
   return new Promise(resolve => {
     const server = createServer(socket => {
-      socket.once('data', hello => {
+      socket.once('data', (hello: Buffer) => {
         socket.destroy()
         server.close()
         resolve(hello)
@@ -105,7 +105,7 @@ t.test('two names, two name extensions and a name with a control character are r
 
 t.test('mutated hellos never throw, and never yield a name or a protocol that is not in the bytes', async t => {
   const hello = await captureHello(name, ['h2', 'other/1'])
-  assert(
+  await assert(
     property(
       array(tuple(nat(hello.length - 1), nat(255)), { maxLength: 6 }),
       nat(hello.length),
@@ -120,7 +120,7 @@ t.test('mutated hellos never throw, and never yield a name or a protocol that is
     ),
     { numRuns: deep ? 50_000 : 2000 },
   )
-  assert(
+  await assert(
     property(uint8Array({ maxLength: 300 }), bytes => peekServerName(Buffer.from(bytes)).state !== 'done'),
     { numRuns: deep ? 50_000 : 2000 },
   )

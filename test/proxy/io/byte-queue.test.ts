@@ -19,7 +19,7 @@ t.test('what is put in comes out, in order and once, however it is taken', async
     { weight: 4, arbitrary: fc.constantFrom(0, 1, 500, 999, 1000, 1000).map(drop => ({ drop })) },
     { weight: 1, arbitrary: fc.constantFrom('all' as const, 'clear' as const) },
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), steps => {
       const queue = new ByteQueue()
       let model = Buffer.alloc(0)

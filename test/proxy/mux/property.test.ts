@@ -12,18 +12,19 @@ import { data, decode, encode, hand, listen, ping, syn, window } from './wire.ts
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const word = fc.nat(0xffff_ffff)
 
-t.test('a header is read as it was written', t => {
-  fc.assert(
-    fc.property(fc.nat(255), fc.nat(255), word, word, fc.nat(20), (type, flags, id, length, at) => {
-      const bytes = Buffer.alloc(at + headerBytes, 255)
-      writeHeader(bytes, at, type, flags, id, length)
-      const read = [bytes[at], bytes[at + 1], bytes.readUInt16BE(at + 2), bytes.readUInt32BE(at + 4), bytes.readUInt32BE(at + 8)]
-      assert.deepEqual(read, [0, type, flags, id, length])
-      assert.deepEqual([readUint32(bytes, at + 4), readUint32(bytes, at + 8)], [id, length])
-    }),
-    { numRuns: 200 },
+t.test('a header is read as it was written', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.nat(255), fc.nat(255), word, word, fc.nat(20), (type, flags, id, length, at) => {
+        const bytes = Buffer.alloc(at + headerBytes, 255)
+        writeHeader(bytes, at, type, flags, id, length)
+        const read = [bytes[at], bytes[at + 1], bytes.readUInt16BE(at + 2), bytes.readUInt32BE(at + 4), bytes.readUInt32BE(at + 8)]
+        assert.deepEqual(read, [0, type, flags, id, length])
+        assert.deepEqual([readUint32(bytes, at + 4), readUint32(bytes, at + 8)], [id, length])
+      }),
+      { numRuns: 200 },
+    ),
   )
-  t.end()
 })
 
 const ids = fc.constantFrom(0, 1, 2, 3, 5, 7)

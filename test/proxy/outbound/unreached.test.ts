@@ -185,7 +185,7 @@ t.test('it is said to one of us and to nobody else', async t => {
     t.teardown(() => socket.destroy())
     await new Promise((resolve, reject) => socket.once('secureConnect', resolve).once('error', reject))
     const stream = told ? new MuxSession(socket, { role: 'client' }).open()! : socket
-    const heard = new Promise<string>(resolve => stream.on('data', (chunk: Buffer) => resolve(chunk.toString())))
+    const heard = new Promise<string>(resolve => stream.once('data', (chunk: Buffer) => resolve(chunk.toString())))
     stream.write('GET / HTTP/1.1\r\nhost: api\r\n\r\n', 'latin1')
     const answer = await heard
     t.match(answer, /^HTTP\/1\.1 503 [^]*remote connection failure$/)

@@ -1,7 +1,7 @@
 // Access logs and traces of calls between two clusters, for each protocol.
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
-import { connect, createServer } from 'node:http2'
+import { connect, createServer, type ServerHttp2Stream } from 'node:http2'
 import { createConnection, type AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
@@ -169,7 +169,9 @@ t.test('a request counts as waiting until its response begins, however it ends',
 })
 
 t.test('HTTP/2 and gRPC have the same records, and failures the codes of why', async t => {
-  const app = createServer().on('stream', stream => stream.on('error', () => {}).respond({ 'grpc-status': '5' }, { endStream: true }))
+  const app = createServer().on('stream', (stream: ServerHttp2Stream) =>
+    stream.on('error', () => {}).respond({ 'grpc-status': '5' }, { endStream: true }),
+  )
   await once(app.listen(0, '127.0.0.1'), 'listening')
   t.teardown(() => void app.close())
   tell(sidecarSelf('west', 'api', 'grpc', (app.address() as AddressInfo).port))

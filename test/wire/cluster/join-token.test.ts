@@ -60,7 +60,7 @@ void t.test('any text is read whole or refused, and a refusal never contains the
     .map(([at, gone, added]) => Buffer.from(inner.slice(0, at) + added + inner.slice(at + gone)).toString('base64'))
   const cut = fc.tuple(fc.nat(text.length), fc.nat(text.length)).map(([a, b]) => text.slice(Math.min(a, b), Math.max(a, b)))
   const shaped = fc.record(Object.fromEntries(Object.keys(fields).map(name => [name, fc.oneof(fc.constant(fields[name]), fc.jsonValue())])))
-  fc.assert(
+  await fc.assert(
     fc.property(fc.oneof(fc.string(), damaged, cut, shaped.map(packed), fc.json().map(packed)), input => {
       const problem = problemOf(input)
       if (problem !== undefined) return !problem.includes(secret) && !problem.includes('BEGIN')

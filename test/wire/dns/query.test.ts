@@ -107,7 +107,7 @@ void t.test('labels with dots, blanks or bytes that are no text make a name that
 })
 
 void t.test('random bytes never throw, and never become a query with more than one name', async t => {
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 600 }), bytes => {
       const read = readQuery(Buffer.from(bytes))
       return read.kind !== 'query' || read.query.question.length <= 259
@@ -115,7 +115,7 @@ void t.test('random bytes never throw, and never become a query with more than o
     { numRuns: runs },
   )
   // With a valid header.
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.integer({ min: 0, max: 2 }), (bytes, additional) => {
       const read = readQuery(Buffer.concat([header(0, [1, 0, 0, additional]), question, Buffer.from(bytes)]))
       return read.kind !== 'ignored'

@@ -159,7 +159,7 @@ void t.test('addresses survive bytes and back, in their canonical text', async t
     ['10.0.0.1', '10.0.0.1'],
   ]
   for (const [given, text] of canonical) t.equal(addressText(addressBytes(given)), text, given)
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ minLength: 16, maxLength: 16 }), bytes => {
       const text = addressText(bytes)
       return isIPv6(text) && addressBytes(text).equals(bytes)

@@ -61,7 +61,7 @@ void t.test('no message of a real Consul reads as marked', async t => {
 
 void t.test('whatever a stranger sends in the fields is read or passed over, and never throws', async t => {
   const field = fc.tuple(fc.constantFrom(0, 1, 2, 5), fc.constantFrom(1000, 1001, 1002, 1003), fc.uint8Array({ maxLength: 300 }))
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(field, { maxLength: 5 }), fields => {
       const body = Buffer.concat(
         fields.map(([type, number, bytes]) => {

@@ -40,9 +40,9 @@ t.test('a policy cannot make a caller spend much memory or time', async t => {
 })
 
 t.test('no content of the field throws', async t => {
-  fc.assert(fc.property(fc.oneof(fc.json(), fc.string()), json => receive(json) === undefined))
-  fc.assert(fc.property(fc.uint8Array(), raw => keyedInstancesOf({ ...service, _unknownFields: { 8002: [raw] } }) === undefined))
-  fc.assert(fc.property(fc.jsonValue(), loadBalancer => received({ weights, loadBalancer }) !== undefined))
+  await fc.assert(fc.property(fc.oneof(fc.json(), fc.string()), json => receive(json) === undefined))
+  await fc.assert(fc.property(fc.uint8Array(), raw => keyedInstancesOf({ ...service, _unknownFields: { 8002: [raw] } }) === undefined))
+  await fc.assert(fc.property(fc.jsonValue(), loadBalancer => received({ weights, loadBalancer }) !== undefined))
   t.pass('invalid keys are dropped, and an invalid policy leaves the keys')
 })
 

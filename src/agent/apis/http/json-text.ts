@@ -1,5 +1,4 @@
 /** Writes the JSON of a response. Lists that grow with the cluster are encoded element by element, so that a long one can be sent in time slices. */
-import { randomUUID } from 'node:crypto'
 import { isObject } from '../../../lib/shape.ts'
 
 /** An element that is JSON already. */
@@ -37,33 +36,29 @@ type SendableValue<Json> = Json extends readonly (infer Element)[]
     ? { readonly [Key in keyof Json]: Sendable<Json[Key]> } | (string extends keyof Json ? Lazy<Json[keyof Json], string> : never)
     : Json
 
-/** Marks the digits of a uint64 in JSON until their quotes are removed. Random, so that no client's data contains it. */
-const digitsMark = `${randomUUID()}:`
-const marked = new RegExp(`"${digitsMark}(\\d+)"`, 'g')
 const indent = '    '
 /** Length of one chunk of a response, which takes a few milliseconds to encode. */
 const chunkLength = 128 * 1024
 
-/** A uint64 for JSON, from its decimal digits. JavaScript numbers are exact only up to 2^53, and Node 20 lacks JSON.rawJSON. */
+/** A uint64 for JSON, from its decimal digits. JavaScript numbers are exact only up to 2^53. */
 export function uint64(digits: string): number {
   const value = Number(digits)
-  return Number.isSafeInteger(value) ? value : ({ toJSON: () => digitsMark + digits } as unknown as number)
+  return Number.isSafeInteger(value) ? value : (JSON.rawJSON(digits) as unknown as number)
 }
 
 /** Encodes a value in chunks. The last chunk is the generator's return value, and all earlier ones are yielded. */
 export function* jsonChunks(value: unknown, pretty: boolean): Generator<Buffer, Buffer> {
-  const bytesOf = (text: string) => Buffer.from(text.includes(digitsMark) ? text.replace(marked, '$1') : text)
   const newline = pretty ? '\n' : ''
   const list = listOf(value)
   let text = list ? '' : textOf(value, newline)
   for (const part of list ? partsOf(list, newline) : []) {
     if (text.length >= chunkLength) {
-      yield bytesOf(text)
+      yield Buffer.from(text)
       text = ''
     }
     text += part
   }
-  return bytesOf(text + newline)
+  return Buffer.from(text + newline)
 }
 
 type AnyList = LazyList<unknown, unknown, string>

@@ -3,7 +3,6 @@
  * ends the blocking queries and streams that use the token. Errors name the accessor and never the secret.
  */
 import { randomUUID } from 'node:crypto'
-import { advised, isthmus } from '../../../lib/text/advice.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { formatDuration } from '../../../lib/duration.ts'
 import { messageOf, MeshError } from '../../../lib/errors.ts'

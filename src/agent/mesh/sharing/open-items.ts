@@ -1,5 +1,4 @@
 /** Reads what is open from the tables, for the plan of `isthmus apply` and for the report of what differs from its files. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { hostPort, isLoopbackHost } from '../../../lib/net/address.ts'
 import { isKubernetesBuild } from '../../../lib/version.ts'
@@ -70,5 +69,5 @@ function openPorts(tables: Tables): OpenItems['ports'] {
       return { target: portTarget(port), node, listen: hostPort(address, port.localBindPort ?? 0), origins }
     }),
   )
-  return Object.fromEntries(groupBy(ports, each => each.target))
+  return Object.fromEntries(Map.groupBy(ports, each => each.target))
 }

@@ -1,5 +1,4 @@
 /** The operation `unimport`: withdraws imports, and closes the ports of all hosts that lead to them (agent/operations/apps/README.md). */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import {
   type ImportedCall,
   type Withdrawal,
@@ -65,7 +64,7 @@ export async function unimportServices(
   const withdraw = async (withdrawal: Withdrawal): Promise<void> => {
     let hosts: [node: string, ports: ClosedPort[]][] = []
     const alongside = () => {
-      hosts = [...groupBy(portsOf(withdrawal, tables), each => each.node)]
+      hosts = [...Map.groupBy(portsOf(withdrawal, tables), each => each.node)]
       const writes = hosts
         .slice(0, maxNodes)
         .map(([node, ports]) => putPending(node, { service: hostService, closedPorts: ports.map(each => portTarget(each.port)) }, tables))

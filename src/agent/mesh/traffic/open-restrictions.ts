@@ -4,7 +4,6 @@
  */
 import { adviceOf, commandsIn } from '../../../lib/text/advice.ts'
 import type { Clock, Timer } from '../../../lib/clock.ts'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { abortAfter } from '../../../lib/time/abort.ts'
@@ -75,7 +74,7 @@ async function reviewRestrictions(parts: RestrictingParts, signal: AbortSignal, 
   }
   const nodes = new Set(awaited.map(each => each.node))
   const { unconfirmed } = await confirmChange(parts, concerned, managementAuthorizer, signal, node => !nodes.has(node))
-  const byNode = groupBy(unconfirmed, each => each.node ?? '')
+  const byNode = Map.groupBy(unconfirmed, each => each.node ?? '')
   for (const record of awaited) {
     const lacking = byNode.get(record.node)?.find(each => isLacking(each, record.concerned))
     await openRestrictions.settle(record, lacking && causeOf(lacking))

@@ -316,11 +316,6 @@ function asReceived({ requests, errors, clientErrors, buckets, connections }: Ca
   return { requests, errors, clientErrors, buckets, connections: requests === 0 ? connections : 0, failedConnections: 0 }
 }
 
-function redirectOf(service: string, tables: Tables): string {
-  const isRouted = tables.configEntry('service-router', service).value ?? tables.configEntry('service-splitter', service).value
-  return isRouted ? '' : (tables.configEntry('service-resolver', service).value?.redirect?.peer ?? '')
-}
-
 /** True if an intention with permissions applies to the caller. A denial by the default policy then means that no permission matched. */
 function hasPermissions(caller: DeniedCaller, service: string, tables: Tables): boolean {
   const sources = tables.configEntry('service-intentions', service).value?.sources ?? []

@@ -4,7 +4,6 @@ import { METHODS } from 'node:http'
 import { isIP } from 'node:net'
 import { dirname, resolve } from 'node:path'
 import * as z from 'zod'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { apiDuration, isLifetime, lifetimeAdvice, readDuration } from '../../../lib/duration.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { readSmallFile } from '../../../lib/host/user-input.ts'
@@ -194,7 +193,7 @@ const importItem = parsedBy(
 
 function demandDistinct<Item>(items: Item[], ...namesOf: ((item: Item) => string)[]): Item[] {
   for (const nameOf of namesOf)
-    for (const [name, same] of groupBy(items, each => nameKey(nameOf(each))))
+    for (const [name, same] of Map.groupBy(items, each => nameKey(nameOf(each))))
       if (same.length > 1) throw new UserError(`${name} is listed twice; keep one`)
   return items
 }

@@ -1,6 +1,5 @@
 /** A plan while it is being made, and the questions that the planning of shares and of imports have in common. */
 import { dirname } from 'node:path'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { type Applied, type AppliedEntry, listsItem, peerOf } from '../../../mesh/apply/applied-files.ts'
 import { type History, type ReportedEvent, afterEvent, emptyHistory, isBarred, isReleased } from '../../../mesh/apply/history.ts'
@@ -41,7 +40,7 @@ export class Draft {
     const broken = listing.files.filter(each => each.error !== undefined)
     this.situation = situation
     this.open = { ...open, histories: { ...open.histories } }
-    this.openShares = groupBy(
+    this.openShares = Map.groupBy(
       Object.keys(open.shares).filter(key => open.shares[key]!.isOpen),
       pairOf,
     )

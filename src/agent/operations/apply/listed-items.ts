@@ -1,6 +1,5 @@
 /** Merges the items of all files. A conflict holds back only the items that it concerns, so that it blocks no withdrawal. */
 import { createHash } from 'node:crypto'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { shareKey } from '../../../mesh/apply/applied-files.ts'
 import type { AppSettings, ListedFile, ListedImport, ListedShare } from '../../../wire/sharing/apply.ts'
@@ -42,7 +41,7 @@ export function listedItems(files: readonly ListedFile[], appliedDigest: (app: s
   const conflicts: string[] = []
   /** Returns the items that have their name to themselves, or whose duplicates all agree. */
   function undisputed<Item extends Place>(items: Item[], nameOf: (item: Item) => string, agree?: (a: Item, b: Item) => boolean): Item[] {
-    return [...groupBy(items, nameOf)].flatMap(([name, [first, ...rest]]) => {
+    return [...Map.groupBy(items, nameOf)].flatMap(([name, [first, ...rest]]) => {
       const other = rest.find(each => !agree?.(first!, each))
       if (!other) return first!
       const places = `${first!.file}:${first!.line} and ${other.file}:${other.line}`

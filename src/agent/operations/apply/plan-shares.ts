@@ -1,5 +1,4 @@
 /** The part of a plan (plan.ts) that concerns apps and their shares. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { isLoopbackHost } from '../../../lib/net/address.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { defaultHost } from '../../../mesh/match/host-rewrite.ts'
@@ -22,7 +21,7 @@ interface Withdrawal {
 export function planShares(draft: Draft): void {
   const { applied, listed } = draft
   withdrawMembers(draft)
-  const withdrawals = groupBy(withdrawShares(draft), each => partsOfShareKey(each.key).app)
+  const withdrawals = Map.groupBy(withdrawShares(draft), each => partsOfShareKey(each.key).app)
   removeApps(draft, withdrawals)
   const ended = endedShares(draft)
   for (const { name, file, flags, settings } of listed.apps.values()) {
@@ -31,7 +30,7 @@ export function planShares(draft: Draft): void {
   }
   for (const item of ended) recordShare(applied, item)
   const live = [...listed.shares.values()].filter(item => !ended.has(item) && draft.hasPeer(item.caller, `The share of ${item.app}`))
-  for (const [name, shares] of groupBy(live, each => each.app)) shareApp(draft, name, shares, withdrawals.get(name) ?? [])
+  for (const [name, shares] of Map.groupBy(live, each => each.app)) shareApp(draft, name, shares, withdrawals.get(name) ?? [])
 }
 
 /**
@@ -40,7 +39,7 @@ export function planShares(draft: Draft): void {
  */
 function endedShares(draft: Draft): Set<ShareItem> {
   const { applied, open, listed, situation } = draft
-  const pairs = groupBy(Object.keys(applied.shares), pairOf)
+  const pairs = Map.groupBy(Object.keys(applied.shares), pairOf)
   const wasClosed = (key: string) => !open.shares[key]?.isOpen && !isWithdrawn(shareHistory(open, key), partsOfShareKey(key).callerName)
   const hasEnded = (item: ShareItem) =>
     item.key in open.shares ||

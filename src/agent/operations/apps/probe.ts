@@ -3,7 +3,7 @@
  * an app that is recognized as something else is refused, because a slow or unusual one may still work.
  */
 import type { Socket } from 'node:net'
-import { connect as connectTls, type TLSSocket } from 'node:tls'
+import { connect as connectTls } from 'node:tls'
 import { otherListenerNote } from '../../../lib/dial/other-listener.ts'
 import { type AppTarget, dialApp, dialFromSource } from '../../../lib/dial/app.ts'
 import { type DialFailure, dialUnshared, settle } from '../../../lib/dial/connect.ts'

@@ -1,5 +1,4 @@
 /** Reports the targets that callers have left, and the instances that they have ejected, with the cause and the next trial. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { avoidanceText } from '../../../mesh/failures/avoidance.ts'
 import type { AvoidedTraffic, UpstreamTraffic } from '../../../mesh/diagnostics/traffic-summary.ts'
@@ -20,7 +19,7 @@ export function* ofAvoided({ avoided = [], failovers = [] }: UpstreamTraffic, be
     }
   }
   const ejected = avoided.filter(each => each.endpoint !== undefined)
-  for (const instances of groupBy(ejected, each => each.target).values()) {
+  for (const instances of Map.groupBy(ejected, each => each.target).values()) {
     const { target, peer } = instances[0]!
     const text = `Calls ${between} avoid ${listed(instances.map(instanceText), maxNamed)} of ${target}.`
     const advice =

@@ -2,7 +2,6 @@
  * Decides when a problem of calls has ended. A pause of the callers proves nothing, so the problem lasts until a call succeeds or its share
  * is gone. The proxies remember the outcome of the latest calls (proxy/control/call-outcomes.ts).
  */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { type Authorizer, managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { identityOf } from '../../../mesh/diagnostics/problem-identity.ts'
@@ -103,7 +102,7 @@ export class CallEvidence {
     if (side === 'upstream' && !destination.includes('@'))
       return !destination.includes('/') && peer === '' && tables.connectInstances(destination).value.length === 0
     if (side === 'upstream') {
-      this.#imports ??= groupBy(importRows(tables).filter(isShared), row => nameKey(`${row.Service}@${row.Peer}`))
+      this.#imports ??= Map.groupBy(importRows(tables).filter(isShared), row => nameKey(`${row.Service}@${row.Peer}`))
       // Calls to a shared service may be refused because it is not imported.
       return !this.#imports.get(nameKey(destination))?.some(row => row.Consent !== 'refused' || problem.kind === 'upstream-refusing')
     }
@@ -133,7 +132,7 @@ export class CallEvidence {
       const all = this.#services.get(service)?.reports?.flatMap(each => each.outcomes ?? []) ?? []
       this.#outcomes.set(
         service,
-        groupBy(all, each => `${each.side} ${each.service && shown(each)}`),
+        Map.groupBy(all, each => `${each.side} ${each.service && shown(each)}`),
       )
     }
     const side = sideOf(problem)

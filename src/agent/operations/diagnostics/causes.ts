@@ -1,5 +1,4 @@
 /** Reduces the problems to their causes. A consequence is hidden only by a critical problem, so that an outage never becomes a warning. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import type { Peering } from '../../../mesh/peering/peering.ts'
@@ -23,7 +22,7 @@ export function dialsOurGateway({ peerId }: Peering, tables: Tables): boolean {
 }
 
 export function withoutConsequences(problems: readonly Problem[], { tables, peerings }: TrafficScene): Problem[] {
-  const byPeer = groupBy(problems.filter(isCritical), each => each.peer)
+  const byPeer = Map.groupBy(problems.filter(isCritical), each => each.peer)
   const byName = new Map(peerings.map(each => [each.name, each]))
   const down = downServices(problems)
   const isGatewayDown = byPeer.get('')?.some(each => each.kind === 'gateway-down' || each.kind === 'gateway-silent')
@@ -52,7 +51,7 @@ export function withoutConsequences(problems: readonly Problem[], { tables, peer
     return isCall || kind === 'import-down' || kind === 'update-lost' || (peerOutages.includes(kind) && kind !== outage)
   }
   const kept = problems.filter(each => !isConsequence(each))
-  return [...groupBy(kept, each => `${each.peer} ${each.cause ?? each.text}`).values()].map(merged)
+  return [...Map.groupBy(kept, each => `${each.peer} ${each.cause ?? each.text}`).values()].map(merged)
 }
 
 /** Problems with the same peer and cause become one. The first has the highest severity. */

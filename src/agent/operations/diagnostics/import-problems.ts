@@ -1,5 +1,4 @@
 /** Reports imports whose calls would fail, also while nobody calls: the peer's app is down, or its share has ended or is about to. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { compareText } from '../../../lib/collections/order.ts'
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
@@ -18,7 +17,7 @@ const warnsMs = 7 * 86_400_000
 export function* importProblems({ tables, peerings, nowMs }: TrafficScene): Generator<Found> {
   const peers = new Set(peerings.map(each => each.name))
   const allowed = importRows(tables).filter(row => row.Consent !== 'refused' && row.Peer !== '*')
-  for (const [peer, rows] of groupBy(allowed, row => row.Peer)) {
+  for (const [peer, rows] of Map.groupBy(allowed, row => row.Peer)) {
     if (!peers.has(peer))
       yield {
         kind: 'import-unshared',
@@ -27,7 +26,7 @@ export function* importProblems({ tables, peerings, nowMs }: TrafficScene): Gene
         advice: advised`Establish it, or run: ${isthmus`unimport --peer ${peer}`}`,
       }
     // Shares that end together, such as the members of a clustered service, are one problem.
-    for (const group of groupBy(rows, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).values())
+    for (const group of Map.groupBy(rows, row => `${row.Consent === 'listed'} ${row.Share} ${row.EndsAt}`).values())
       yield* ofTerms(group, nowMs)
   }
 }
@@ -71,7 +70,7 @@ export function* downImports({ tables, peerings }: TrafficScene, by: Authorizer)
     const down = tables.importedNames(peer).value.flatMap(service => outageOf(service, peer, tables) ?? [])
     if (down.length === 0) continue
     const shared = importRowsOf(peer, tables).filter(row => row.Consent !== 'refused' && isShared(row))
-    const rows = groupBy(shared, row => row.Service)
+    const rows = Map.groupBy(shared, row => row.Service)
     const advice = `Tell the operator of ${peer}; "isthmus status" there names the cause.`
     for (const { service, isOfMesh, ...problem } of down.sort((a, b) => compareText(a.service, b.service))) {
       if (rows.get(service)?.some(row => isOfMesh || isForCalls(row, tables)))

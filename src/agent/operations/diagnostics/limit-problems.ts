@@ -1,5 +1,4 @@
 /** Reports the limits at which proxies have refused calls, and hosts whose memory is too small for their partners. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
@@ -20,7 +19,7 @@ export function* limitProblems({ services }: TrafficRows, scene: TrafficScene, b
   for (const rows of services) {
     const { reports = [] } = rows
     const refusals = reports.flatMap(({ limits = [], node }) => limits.map(each => ({ ...each, node })))
-    for (const same of groupBy(refusals, each => each.limit).values()) yield* ofLimit(rows, same, scene, by)
+    for (const same of Map.groupBy(refusals, each => each.limit).values()) yield* ofLimit(rows, same, scene, by)
     for (const { node, memoryBytes } of reports) if (memoryBytes) memoryByNode.set(node, memoryBytes)
   }
   if (by.allows('peering', 'read')) yield* ofMemory(memoryByNode, scene)

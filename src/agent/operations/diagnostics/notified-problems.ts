@@ -1,6 +1,5 @@
 /** Selects the problems that an agent posts to its webhook (agent/operations/notify), says which have ended, and reports a webhook that fails. */
 import { hash } from 'node:crypto'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { notifiesMeta } from '../../../mesh/catalog/single-host.ts'
 import { identityOf } from '../../../mesh/diagnostics/problem-identity.ts'
@@ -27,7 +26,7 @@ const isPosted = (problem: Problem) => problem.kind !== 'guest-refused' && !prob
 
 /** `open` are the problems that the notifier has seen before. */
 export function ofLeader({ causes, all, evidence, isComplete }: ProblemLists, open: readonly Subject[]): ProblemReading {
-  const byIdentity = groupBy(all, identityOf)
+  const byIdentity = Map.groupBy(all, identityOf)
   const stateOf = (subject: Subject): ProblemState => {
     const same = byIdentity.get(identityOf(subject))
     if (same) return same.every(each => each.isUnknown) ? 'unknown' : 'open'

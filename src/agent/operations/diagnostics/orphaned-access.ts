@@ -4,7 +4,6 @@ import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../../mesh/acl/entry-permissions.ts'
 import { grantsAccess } from '../../../mesh/sharing/shares.ts'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
 import { callerText } from '../../../mesh/access/access-text.ts'
@@ -30,7 +29,7 @@ export function* orphanedAccess(tables: Tables, by: Authorizer): Generator<Found
   const orphaned = foreignGrants(tables, by).filter(({ peer, partition }) =>
     peer ? by.allows('peering', 'read') && !tables.peering(peer).value : by.allows('operator', 'read') && !tables.partition(partition),
   )
-  for (const [name, grants] of groupBy(orphaned, each => (each.peer ? `peering ${each.peer}` : `partition ${each.partition}`))) {
+  for (const [name, grants] of Map.groupBy(orphaned, each => (each.peer ? `peering ${each.peer}` : `partition ${each.partition}`))) {
     const { peer } = grants[0]!
     yield {
       kind: 'access-orphaned',

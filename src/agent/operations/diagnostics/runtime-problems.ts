@@ -1,5 +1,4 @@
 /** Reports faults that fail calls although every health check passes, and that show in no error rate. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -47,7 +46,7 @@ function* ofSilent({ traffic: { service, kind, proxiesUp }, proxies }: ServiceRo
 /** Reports an app or a remote service that has stopped responding. That is only a warning, because a long poll or upload looks the same. */
 function* ofStalls({ traffic: { service, kind }, reports = [] }: ServiceRows, by: Authorizer): Generator<Found> {
   const stalls = kind === 'sidecar' ? reports.flatMap(each => each.stalled ?? []) : []
-  for (const [destination, same] of groupBy(stalls, each => (each.upstream ? shown(each.upstream) : ''))) {
+  for (const [destination, same] of Map.groupBy(stalls, each => (each.upstream ? shown(each.upstream) : ''))) {
     const { upstream, ageMs } = same[0]!
     const count = same.reduce((sum, each) => sum + each.count, 0)
     const silence = `has begun no response for ${shortTime(ageMs)}, while ${count === 1 ? 'a request waits' : `${count} requests wait`}.`
@@ -69,7 +68,7 @@ function* ofStalls({ traffic: { service, kind }, reports = [] }: ServiceRows, by
 /** The proxies of one host usually share a cache directory, so each host is one problem. */
 function* ofCaches(services: readonly ServiceRows[]): Generator<Found> {
   const stale = services.flatMap(each => each.proxies).filter(each => each.staleCache !== undefined)
-  for (const [node, proxies] of groupBy(stale, each => each.node))
+  for (const [node, proxies] of Map.groupBy(stale, each => each.node))
     yield {
       kind: 'cache-stale',
       severity: 'critical',

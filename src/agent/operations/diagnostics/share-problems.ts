@@ -1,5 +1,4 @@
 /** Reports shares whose calls would fail, also while nobody calls, and those that expire or allow more than they state. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { adviceOf, advised, isthmus, withCommands } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -46,7 +45,7 @@ export function* shareProblems(facts: Facts, known: readonly Problem[], by: Auth
     if (isOpen && Service !== '*' && peering && !hasEnded(peering) && by.allows('service', 'read', Service)) callable.push(row)
   }
   const down = downServices(known)
-  for (const [service, own] of groupBy(callable, row => row.Service)) if (!down.has(nameKey(service))) yield* ofService(own, facts, by)
+  for (const [service, own] of Map.groupBy(callable, row => row.Service)) if (!down.has(nameKey(service))) yield* ofService(own, facts, by)
 }
 
 const nameOfRow = ({ Service, Caller, Peer }: ShareRow) => `${Service} for ${Caller && `${Caller}@`}${Peer}`

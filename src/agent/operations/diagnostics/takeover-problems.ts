@@ -1,5 +1,4 @@
 /** Reports what would keep one host of `isthmus up` from taking over for another. Calls pass as long as both run, so nothing else shows it. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { hostPort, noAddress } from '../../../lib/net/address.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -26,7 +25,7 @@ function* ofApps({ services }: TrafficRows, hosts: readonly { node: string }[], 
     const [only, ...others] = service === hostService ? [] : tables.connectInstances(service).value
     return only && others.length === 0 && isManaged(only.service) && !isUnusedApp(only, tables) ? { service, node: only.node.node } : []
   })
-  for (const [node, apps] of groupBy(single, each => each.node)) {
+  for (const [node, apps] of Map.groupBy(single, each => each.node)) {
     const names = apps.map(each => each.service).sort()
     yield {
       kind: 'app-on-one-host',

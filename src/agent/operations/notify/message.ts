@@ -3,7 +3,6 @@
  * ignore case.
  */
 import { randomUUID } from 'node:crypto'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { encode } from '../../../lib/shape.ts'
@@ -51,7 +50,7 @@ function linesOf(entries: readonly Posted[], change?: string): string[] {
   const causeOf = ({ kind, severity, peer, text }: Problem) =>
     `${severity} ${kind} ${text.replaceAll(/[\w-]+/g, word => (word === peer ? '' : word.replaceAll(/\d+/g, '')))}`
   const groups = [
-    ...groupBy(
+    ...Map.groupBy(
       entries.map(each => each.problem),
       causeOf,
     ),

@@ -3,7 +3,6 @@
  * process proves nothing.
  */
 import { hash } from 'node:crypto'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { identityOf } from '../../../mesh/diagnostics/problem-identity.ts'
 import type { Problem } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { outcomeLimits } from '../../../wire/proxies/traffic-report.ts'
@@ -73,7 +72,7 @@ export class ProblemChanges {
    */
   observe({ problems, states, isComplete }: ProblemReading, receiver: string | undefined): Map<string, Pending | undefined> {
     const present = Array.from(
-      groupBy(problems, each => identityOf(each.problem)),
+      Map.groupBy(problems, each => identityOf(each.problem)),
       entryOf,
     )
     const changed = new Map<string, Pending | undefined>()

@@ -1,5 +1,4 @@
 /** Turns events into the writes of the histories (mesh/apply/history.ts) that they change. */
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { type HistoryEvent, afterEvent, emptyHistory, isBarred, isReleased } from '../../../mesh/apply/history.ts'
 import type { Compare, Op } from '../store/store.ts'
@@ -20,7 +19,7 @@ export interface HistoryWrites {
 /** Throws if a file would open a caller that has ended. Its plan may be older than the revocation. */
 export function historyWrites(events: readonly HistoryEvent[], tables: Tables): HistoryWrites {
   const writes: HistoryWrites = { ops: [], compare: [], isComplete: true }
-  for (const [id, own] of groupBy(events, each => each.id)) {
+  for (const [id, own] of Map.groupBy(events, each => each.id)) {
     const stored = tables.histories.get(id).value
     const before = stored ?? emptyHistory(id)
     for (const { caller } of own.filter(each => each.kind === 'opened' && each.isByFile))

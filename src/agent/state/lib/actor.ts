@@ -41,17 +41,13 @@ export interface CommittedChange {
 }
 
 const storage = new AsyncLocalStorage<{ actor: Actor | undefined }>()
-let running = 0
 
 export async function actingAs<T>(actor: Actor | undefined, work: () => T | Promise<T>): Promise<T> {
   const scope = { actor }
-  running += 1
   try {
     return await storage.run(scope, work)
   } finally {
     scope.actor = undefined
-    // Before Node 24, an enabled AsyncLocalStorage slows every promise of the process.
-    if (--running === 0) storage.disable()
   }
 }
 

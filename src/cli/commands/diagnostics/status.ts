@@ -2,7 +2,6 @@
 import type { Command } from 'commander'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { doing } from '../../../api-client/errors.ts'
-import { groupBy } from '../../../lib/collections/group-by.ts'
 import { compareText } from '../../../lib/collections/order.ts'
 import { adviceOf } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
@@ -35,8 +34,6 @@ export function registerStatus(program: Command, context: CliContext): void {
     .option('--problems', 'show only the problems and warnings, grouped where partners have the same')
     .option('--table', 'show one line for each partner')
 }
-
-
 
 export async function completeStatus(client: AgentClient): Promise<Status> {
   // Proxies report their failures only on demand, so the problems would be incomplete without this wait.
@@ -84,7 +81,7 @@ function groupedLines(problems: readonly StatusProblem[]): string[] {
       ? `${Severity} ${Service} ${Destination.split('@')[0]} ${Text.replaceAll(/[\w-]+/g, word => (word === Peer || /^\d/.test(word) ? '' : word))}`
       : Text
   const sorted = problems.toSorted((a, b) => compareText(a.Severity, b.Severity))
-  return [...groupBy(sorted, pattern).values()].flatMap(([first, ...others]) => {
+  return [...Map.groupBy(sorted, pattern).values()].flatMap(([first, ...others]) => {
     const names = others.map(each => each.Peer).join(', ')
     const more = others.length === 0 ? [] : `Likewise for ${others.length} more: ${names}`.match(/\S.{0,110}(?= |$)/g)!
     return problemLines(first!).concat(more.map(line => `    ${line}`))

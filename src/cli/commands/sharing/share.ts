@@ -202,11 +202,7 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
 }
 
 /** Throws if nothing was revoked, or if the revocation is incomplete or not enforced. A mistyped name must not look like a revocation. */
-function demandRevoked(
-  call: AgentCall<Flags>,
-  services: string[],
-  { Diff, Unmatched = [], Access, IsStillOpen }: ShareResult,
-): void {
+function demandRevoked(call: AgentCall<Flags>, services: string[], { Diff, Unmatched = [], Access, IsStillOpen }: ShareResult): void {
   if (IsStillOpen)
     throw new UserError('The revocation is incomplete: calls still pass, as listed under "Still open". Take the steps above.')
   const doubt = Access?.IsEnforced === false ? '. A proxy named above may not enforce an earlier revocation.' : ''
@@ -252,9 +248,7 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
     ...(HostHeader === undefined ? [] : [`Host header of ${Service}: ${HostHeader || 'as the caller sends it'}`]),
   ])
   for (const line of new Set(details)) say(context, line)
-  const notes = rows.flatMap(({ Notes = [], Commands }) =>
-    Notes.map(note => withFlags(withCommands(note, Commands), { sameAgent })),
-  )
+  const notes = rows.flatMap(({ Notes = [], Commands }) => Notes.map(note => withFlags(withCommands(note, Commands), { sameAgent })))
   for (const note of new Set(notes)) context.stderr.write(`Warning: ${note}\n`)
   const early = rows.filter(row => row.ExpiredEarly)
   printNotes(

@@ -134,10 +134,5 @@ export async function joinedHosts(client: AgentClient): Promise<string[]> {
   const tokens = await client.json('GET', '/v1/acl/tokens', { query: { extended: 'true' } })
   const nodes = await client.json('GET', '/v1/catalog/nodes')
   const joined = nodes.filter(({ Meta }) => ![undefined, firstAccessors.sidecars as string].includes(Meta?.[sidecarsTokenMeta]))
-  return [
-    ...new Set([
-      ...tokens.flatMap(each => each.JoinedHost || []),
-      ...joined.map(each => each.Node),
-    ]),
-  ]
+  return [...new Set([...tokens.flatMap(each => each.JoinedHost || []), ...joined.map(each => each.Node)])]
 }

@@ -108,7 +108,7 @@ t.test('any text gives a list or an error that says what is wrong', async () => 
     'Meta',
     'contains',
   ]
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.oneof(
         fc.array(fc.constantFrom(...words), { maxLength: 40 }).map(each => each.join('')),

@@ -36,7 +36,7 @@ t.test('nesting has a limit', async t => {
 
 t.test('refuses exactly what JSON.parse refuses, and always says why', async () => {
   const alphabet = ['{', '}', '[', ']', '"', ':', ',', '1', '-', '.', 'e', 'true', 'null', '\\', 'u', ' ', 'x', '\n']
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(fc.constantFrom(...alphabet), { maxLength: 24 }), parts => {
       const text = parts.join('')
       let valid = true

@@ -82,7 +82,7 @@ t.test('lazy lists are written as JSON.stringify writes arrays and objects', asy
     const text = String(jsonChunks({ list: new LazyList(items, item => item), absent: undefined, map, items }, pretty).next().value)
     return text === JSON.stringify({ list: items, map: Object.fromEntries(pairs), items }, undefined, pretty ? 4 : 0) + (pretty ? '\n' : '')
   })
-  fc.assert(property, { seed: 1 })
+  await fc.assert(property, { seed: 1 })
 })
 
 t.test('the keys under a prefix may span blocks', async t => {

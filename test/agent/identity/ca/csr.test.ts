@@ -154,23 +154,24 @@ void t.test('what is not one PEM block of DER is refused', t => {
   t.end()
 })
 
-void t.test('no change of any byte gets through, and none crashes', t => {
+void t.test('no change of any byte gets through, and none crashes', async t => {
   const dir = temporaryDirectory('ca')
   const der = derOf(csr(dir, `URI:${apiId}`).pem)
   const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 1500
-  fc.assert(
-    fc.property(fc.nat(der.length - 1), fc.integer({ min: 1, max: 255 }), (at, change) => {
-      const changed = Buffer.from(der)
-      changed[at]! ^= change
-      return refusalOf(pemOf(changed)) !== 'accepted'
-    }),
-    { numRuns },
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.nat(der.length - 1), fc.integer({ min: 1, max: 255 }), (at, change) => {
+        const changed = Buffer.from(der)
+        changed[at]! ^= change
+        return refusalOf(pemOf(changed)) !== 'accepted'
+      }),
+      { numRuns },
+    ),
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 300 }), bytes => refusalOf(pemOf(Buffer.from(bytes))) !== 'accepted'),
     { numRuns },
   )
-  t.end()
 })
 
 void t.test('openssl reads back what we certify: the key of a request is that of the certificate', async t => {

@@ -31,7 +31,7 @@ export function askTcp(port: number, bytes: Buffer, count = 1): Promise<Buffer[]
   return new Promise((resolve, reject) => {
     socket.on('error', reject)
     socket.on('close', () => resolve(messages))
-    socket.on('data', chunk => {
+    socket.on('data', (chunk: Buffer) => {
       received = Buffer.concat([received, chunk])
       while (received.length >= 2 && received.length >= 2 + received.readUInt16BE(0)) {
         const end = 2 + received.readUInt16BE(0)

@@ -220,7 +220,7 @@ void t.test('over TCP, a client that closes its half still gets its answers', as
   const { dns } = await scene(t)
   const socket = connect({ port: dns.port, host: '127.0.0.1', allowHalfOpen: true })
   const chunks: Buffer[] = []
-  socket.on('data', chunk => chunks.push(chunk))
+  socket.on('data', (chunk: Buffer) => chunks.push(chunk))
   socket.end(framed(digQuery('nope.service.consul', 'A')))
   await new Promise<void>(resolve => socket.on('end', () => resolve()))
   t.equal(Buffer.concat(chunks)[5]! & 0x0f, 3)

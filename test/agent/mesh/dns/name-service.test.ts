@@ -9,15 +9,14 @@ import { startScene } from './golden-catalog.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 20_000 : 500
 
-void t.test('the key of a name is read as it was written', t => {
+void t.test('the key of a name is read as it was written', async t => {
   const text = fc.string({ unit: 'grapheme' })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.constantFrom(...nameKinds), text, text, (kind, peer, name) => {
       t.same(parseNameKey(nameKeyOf({ kind, peer, name })), { kind, peer, name })
     }),
   )
   for (const key of ['', 'service', 'service/web', 'other//web', 'service/%zz/web']) t.equal(parseNameKey(key), undefined, key)
-  t.end()
 })
 
 void t.test('whatever an agent sends gets a reply that can be read, or a clear refusal', async t => {

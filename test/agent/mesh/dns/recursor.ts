@@ -25,7 +25,7 @@ export async function startRecursor(
   }
   const tcp = createServer(socket => {
     socket.on('error', () => socket.destroy())
-    socket.on('data', chunk => {
+    socket.on('data', (chunk: Buffer) => {
       const reply = answer(chunk.subarray(2))
       if (reply) socket.write(framed(reply))
     })

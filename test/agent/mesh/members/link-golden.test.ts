@@ -4,7 +4,7 @@
  */
 import { createHmac, createPrivateKey, createPublicKey, randomBytes, sign } from 'node:crypto'
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { connect as connectHttp2, createServer as createHttp2Server } from 'node:http2'
+import { connect as connectHttp2, createServer as createHttp2Server, type ServerHttp2Stream } from 'node:http2'
 import { connect as connectTls, createServer as createTlsServer, type TLSSocket } from 'node:tls'
 import t, { type Test } from 'tap'
 import { identityOf, type Identity } from '../../../../src/agent/apis/client/link/identity.ts'
@@ -58,7 +58,7 @@ async function presentMessages(t: Test): Promise<Pick<Recording, 'token' | 'mess
   const tls = createTlsServer({ cert, key, ALPNCallback: ({ protocols }) => (alpn = protocols.join(' ')) }, socket =>
     http2.emit('connection', socket),
   )
-  http2.on('stream', async (stream, headers) => {
+  http2.on('stream', async (stream: ServerHttp2Stream, headers) => {
     const path = String(headers[':path'])
     const body = JSON.parse((await readLimited(stream, 1e6)).toString()) as Record<string, unknown>
     heard.push({ path, body: masked(body), reads: path === '/proof' ? ['mac'] : joinReply })

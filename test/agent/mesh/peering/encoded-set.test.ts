@@ -13,7 +13,7 @@ const pool = ['a', 'bb', 'ccc', 'dddd', 'eeeee', 'ffffff'].map((name, i) => inst
 const history = fc.array(fc.subarray(pool), { minLength: 1, maxLength: 12 })
 
 void t.test('whatever comes and goes, the set is that of its instances', async () => {
-  fc.assert(
+  await fc.assert(
     fc.property(history, sets => {
       let before: EncodedSet | undefined
       for (const instances of sets) {
@@ -39,7 +39,7 @@ void t.test('of 10,000 instances the one that changed is encoded', async t => {
 })
 
 void t.test('an id is shared while more than one node has it, however the sets came about', async () => {
-  fc.assert(
+  await fc.assert(
     fc.property(history, sets => {
       const shared = new SharedNodeIds()
       let before: readonly CheckServiceNode[] = []

@@ -380,7 +380,7 @@ void t.test('whatever is lost, changed or torn, the digests bring both ends toge
     fc.record({ do: fc.constant('slow' as const), slow: fc.boolean() }),
   )
   const runs = process.env['ISTHMUS_DEEP'] === '1' ? 5000 : 150
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(action, { maxLength: 25 }), actions => {
       const { pair, seen } = scene({})
       let losing = 0

@@ -43,7 +43,7 @@ void t.test('no more than a number of instances is kept, those that came last', 
   t.not(read('web'), first)
 })
 
-void t.test('any series of sets is read as each of them alone is', t => {
+void t.test('any series of sets is read as each of them alone is', async t => {
   const names = Array.from({ length: 30 }, (_, i) => `n${i}`)
   // Includes duplicate names, also in another case, and invalid instances.
   const instance = fc.record({ node: fc.constantFrom(...names, 'N3', ''), port: fc.constantFrom(1, 2, 70_000), filler: fc.nat(2) })
@@ -54,28 +54,29 @@ void t.test('any series of sets is read as each of them alone is', t => {
     id: fc.constantFrom('web', 'web', 'Web'),
   })
   const tail = fc.option(fc.uint8Array({ maxLength: 3 }), { freq: 8 })
-  fc.assert(
-    fc.property(fc.array(fc.tuple(edit, tail), { maxLength: 12 }), edits => {
-      const sets = new ReceivedSets()
-      const sound = names.map(name => wire(name, 1, ['x'.repeat(300)]))
-      let nodes = sound
-      for (const [{ at, remove, add, id }, garbage] of edits) {
-        const added = add.map(({ node, port, filler }) => wire(node, port, ['y'.repeat(filler)]))
-        nodes = nodes.toSpliced(at % (nodes.length + 1), remove, ...added)
-        const value = Buffer.concat([encoded(nodes), garbage ?? Buffer.alloc(0)])
-        const read = (from: ReceivedSets): unknown => {
-          try {
-            return from.read(id, value, 'east')
-          } catch {
-            return 'no message'
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.array(fc.tuple(edit, tail), { maxLength: 12 }), edits => {
+        const sets = new ReceivedSets()
+        const sound = names.map(name => wire(name, 1, ['x'.repeat(300)]))
+        let nodes = sound
+        for (const [{ at, remove, add, id }, garbage] of edits) {
+          const added = add.map(({ node, port, filler }) => wire(node, port, ['y'.repeat(filler)]))
+          nodes = nodes.toSpliced(at % (nodes.length + 1), remove, ...added)
+          const value = Buffer.concat([encoded(nodes), garbage ?? Buffer.alloc(0)])
+          const read = (from: ReceivedSets): unknown => {
+            try {
+              return from.read(id, value, 'east')
+            } catch {
+              return 'no message'
+            }
           }
+          const [again, alone] = [JSON.stringify(read(sets)), JSON.stringify(read(new ReceivedSets()))]
+          if (again !== alone) throw new Error(`${again}\nis not\n${alone}`)
+          if (!alone.startsWith('{"ok":true')) nodes = sound
         }
-        const [again, alone] = [JSON.stringify(read(sets)), JSON.stringify(read(new ReceivedSets()))]
-        if (again !== alone) throw new Error(`${again}\nis not\n${alone}`)
-        if (!alone.startsWith('{"ok":true')) nodes = sound
-      }
-    }),
-    { numRuns: process.env.ISTHMUS_DEEP === '1' ? 5000 : 60 },
+      }),
+      { numRuns: process.env.ISTHMUS_DEEP === '1' ? 5000 : 60 },
+    ),
   )
-  t.end()
 })

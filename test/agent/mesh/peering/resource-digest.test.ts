@@ -38,7 +38,7 @@ const said: fc.Arbitrary<Said> = fc.oneof(
 )
 
 void t.test('the same messages make the same digest; a difference shows where it is, and is gone once it is said again', async () => {
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(said, { maxLength: 30 }), fc.nat(), (all, at) => {
       const [one, other, lossy] = [newResourceDigest(), newResourceDigest(), newResourceDigest()]
       for (const [i, each] of all.entries()) {

@@ -389,7 +389,7 @@ void t.test('nothing that a peer sends makes the session throw', async () => {
     }),
   )
   const runs = process.env['ISTHMUS_DEEP'] === '1' ? 20_000 : 300
-  fc.assert(
+  await fc.assert(
     fc.property(fc.constantFrom<Role>('acceptor', 'dialer'), fc.array(message, { maxLength: 20 }), (role, messages) => {
       const hand = new Hand(role)
       for (const each of messages) {

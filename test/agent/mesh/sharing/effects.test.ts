@@ -81,7 +81,7 @@ t.test('another spelling of a caller does not replace its intention by accident'
 })
 
 t.test('a revocation holds in audit mode, also after a client has written the entry back', async t => {
-  const { share, unshare, write, passes, row, world } = await open(t)
+  const { share, unshare, write, passes, row } = await open(t)
   await share('*', '*@east')
   await write('service-intentions', 'api', audited)
   t.has(row('api', 'web'), { State: 'audited', Access: 'all' }, 'a denial is listed as open')

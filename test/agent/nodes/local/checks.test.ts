@@ -45,7 +45,7 @@ t.test('2xx passes, 429 warns, everything else is critical', async t => {
 t.test('method, headers and body are those of the definition', async t => {
   const url = await serve(t, (request, response) => {
     let body = ''
-    request.on('data', chunk => (body += String(chunk)))
+    request.on('data', (chunk: Buffer) => (body += String(chunk)))
     request.on('end', () =>
       response.end(`${request.method} ${String(request.headers['x-a'])} ${request.headers.host} ${request.headers['user-agent']} ${body}`),
     )
@@ -131,7 +131,7 @@ t.test('what cannot be asked is critical with the reason', async t => {
 
 t.test('a TCP check connects and sends nothing', async t => {
   const received: Buffer[] = []
-  const server = net.createServer(socket => socket.on('data', data => received.push(data)))
+  const server = net.createServer(socket => socket.on('data', (data: Buffer) => received.push(data)))
   await new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))
   const address = `127.0.0.1:${(server.address() as AddressInfo).port}`
   t.same(await checkTcp({ tcp: address }, never), { status: 'passing', output: `TCP connect ${address}: Success` })

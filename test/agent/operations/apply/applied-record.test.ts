@@ -2,6 +2,7 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import t from 'tap'
 import { type OpenRecord, withRecord } from '../../../../src/agent/operations/apply/applied-record.ts'
+import type { AppliedEntry } from '../../../../src/mesh/apply/applied-files.ts'
 import type { OwnApi } from '../../../../src/agent/operations/apply/own-api.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
 

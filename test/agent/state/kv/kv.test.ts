@@ -147,11 +147,12 @@ t.test('a reader of a missing key wakes when it appears', async t => {
   t.equal(await waiting, true)
 })
 
-t.test('keys are ordered as their UTF-8 bytes', t => {
-  fc.assert(
-    fc.property(fc.string({ unit: 'binary' }), fc.string({ unit: 'binary' }), (a, b) => {
-      return Math.sign(compareUtf8(a, b)) === Buffer.compare(Buffer.from(a), Buffer.from(b))
-    }),
+t.test('keys are ordered as their UTF-8 bytes', async t => {
+  await t.resolves(
+    fc.assert(
+      fc.property(fc.string({ unit: 'binary' }), fc.string({ unit: 'binary' }), (a, b) => {
+        return Math.sign(compareUtf8(a, b)) === Buffer.compare(Buffer.from(a), Buffer.from(b))
+      }),
+    ),
   )
-  t.end()
 })

@@ -1,6 +1,6 @@
 /** Keep-alive, RTT and window of a gRPC connection, over real sockets with a fake clock. */
 import { once } from 'node:events'
-import { connect, createServer, type ServerHttp2Session } from 'node:http2'
+import { connect, createServer, type ServerHttp2Session, type ServerHttp2Stream } from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import t, { type Test } from 'tap'
 import { receiveWindow, SessionMonitor } from '../../../../src/agent/state/lib/session-monitor.ts'
@@ -12,7 +12,7 @@ async function scene(t: Test) {
   const pings: number[] = []
   const server = createServer({ maxSessionMemory: 100 })
   server.on('session', (far: ServerHttp2Session) => far.on('ping', () => pings.push(clock.monotonicMs())))
-  server.on('stream', stream => {
+  server.on('stream', (stream: ServerHttp2Stream) => {
     stream.on('error', () => {}).respond()
     stream.end(Buffer.alloc(60e6))
   })

@@ -289,7 +289,7 @@ t.test('what is written is what is read, whatever came before and however the ta
     },
     { weight: 6, arbitrary: fc.record({ list, secrets, times: fc.integer({ min: 1, max: 3 }) }) },
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 25 }), steps => {
       const encoder = new HpackEncoder()
       const decoder = new HpackDecoder(4096)
@@ -419,7 +419,7 @@ const hostile = fc.oneof(
 )
 
 t.test('whatever the bytes are, reading ends within its bounds and throws nothing', async () => {
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(hostile, { maxLength: 8 }), fc.constantFrom(0, 100, 4096, 10_000), (blocks, tableBytes) => {
       const decoder = new HpackDecoder(tableBytes)
       const most = { headerListBytes: 4000, headerCount: 10 }

@@ -1,5 +1,4 @@
 /** Gives a request the sharing functions' view of the cluster, limited by its token. */
-import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
 import type { ShareEntry } from '../../../../mesh/sharing/shares.ts'
 import { proxyKey } from '../../../../wire/proxies/traffic-report.ts'
@@ -65,7 +64,7 @@ export async function forgedPartnerNotes(call: Reading, names: readonly string[]
   const services = names.includes('*') ? [...tables.services().value.keys()] : names.flatMap(name => [name, ...access.otherTargets(name)])
   const gateways = tables.configEntries('terminating-gateway').value.map(each => each.name)
   const { streams } = await proxyStreams(partsOf(call), { services: [...services, ...gateways], meshGateways: false, revision: 0 })
-  const byProxy = groupBy(streams, each => proxyKey(each.node, each.proxyId))
+  const byProxy = Map.groupBy(streams, each => proxyKey(each.node, each.proxyId))
   const notes = new Set<string>()
   for (const service of services)
     for (const { node, service: proxy } of call.agent.tables.connectInstances(service).value)

@@ -1,5 +1,4 @@
 /** Derives from a change of shares or imports the events for the histories (mesh/apply/history.ts) that it concerns. */
-import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import type { ExportedServices } from '../../../../mesh/config/config-entry.ts'
 import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
@@ -95,7 +94,7 @@ function grantsOfImport({ name, callers }: { name: string; callers: readonly str
 }
 
 function eventsOf({ opened, closed, open }: Record<'opened' | 'closed' | 'open', Grant[]>, { claimedFile }: Cause): HistoryEvent[] {
-  const openById = groupBy(open, each => each.id)
+  const openById = Map.groupBy(open, each => each.id)
   const closing = ({ id, caller, expiresAt }: Grant): HistoryEvent =>
     claimedFile
       ? { kind: 'withdrawn', id, caller, expiresAt }

@@ -4,7 +4,6 @@
  */
 import { adviceOf, plainText, withCommands } from '../../../../lib/text/advice.ts'
 import type { AgentClient } from '../../../../api-client/client.ts'
-import { groupBy } from '../../../../lib/collections/group-by.ts'
 import { messageOf } from '../../../../lib/errors.ts'
 import { noAppCheck, type WhyReport } from '../../../../mesh/explain/why-report.ts'
 import {
@@ -72,7 +71,7 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
     const problems = causes.take('backups')
     yield ['backups', problems.length > 0 ? problems : await checkBackup(client, nowMs).catch(unchecked)]
   }
-  const imports = groupBy(await readImports(client), row => row.Peer)
+  const imports = Map.groupBy(await readImports(client), row => row.Peer)
   const peers = summary.peers.filter(({ isGuest }) => !isGuest)
   while (peers.length > 0) {
     const check = async (each: PeerCondition): Promise<[string, Result[]]> => [

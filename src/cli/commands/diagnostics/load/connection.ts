@@ -40,7 +40,7 @@ export class Connection extends Sender {
     this.#reader = new ResponseReader(this.#target.method)
     this.#connected = false
     socket.once('connect', () => (this.#connected = true))
-    socket.on('data', chunk => this.#read(socket, chunk))
+    socket.on('data', (chunk: Buffer) => this.#read(socket, chunk))
     socket.on('error', error => this.#lost(socket, error.message))
     socket.on('close', () => this.#lost(socket, closedEarly))
     return socket

@@ -1,7 +1,7 @@
 /** Which of several servers an agent connects to: not one that was replaced, and a remembered one only while the configured ones do not answer. */
 import { once } from 'node:events'
 import { request } from 'node:http'
-import { createServer as createHttp2Server } from 'node:http2'
+import { createServer as createHttp2Server, type ServerHttp2Stream } from 'node:http2'
 import { type AddressInfo, createServer, type Socket } from 'node:net'
 import { createServer as createTlsServer } from 'node:tls'
 import t, { type Test } from 'tap'
@@ -79,7 +79,7 @@ t.test('a server of a version without generations is refused only by an agent th
   const { ca, connect } = await scene(t)
   const { certPem: cert, privateKeyPem: key } = await ca.issueServerCertificate()
   const http2 = createHttp2Server()
-  http2.on('stream', stream => {
+  http2.on('stream', (stream: ServerHttp2Stream) => {
     stream.respond({ ':status': 400, 'error-code': 'unsupported' })
     stream.end('this server does not know the call')
   })

@@ -34,7 +34,7 @@ t.test('the page has a strict policy, and links of other sites may lead to it, b
     t.match(await get(`/mesh/${name}`), { status: 200, headers: { 'cache-control': /immutable/ } }, name)
   for (const path of ['/', '/mesh', '/mesh/dc1/services', '/mesh/../v1/agent/self']) {
     const { status, headers } = await get(path, foreign)
-    t.same([status, new URL(headers.location!, `http://agent${path}`).pathname], [302, '/mesh/'], path)
+    t.same([status, new URL(String(headers.location), `http://agent${path}`).pathname], [302, '/mesh/'], path)
   }
   t.equal((await get('/mesh/../isthmus.js')).status, 404)
   t.equal((await get(`${viewsPath}?view=:services`, foreign)).status, 403)

@@ -10,7 +10,7 @@ const numRuns = process.env['ISTHMUS_DEEP'] === '1' ? 5000 : 200
 
 void t.test('revisions of the store grow with those of etcd, jump where they continue others, and convert back exactly', async t => {
   const steps = fc.array(fc.record({ later: fc.integer({ min: 1, max: 50 }), after: fc.integer({ min: 0, max: 400 }) }), { maxLength: 6 })
-  fc.assert(
+  await fc.assert(
     fc.property(steps, steps => {
       let etcd = 10
       let revisions = Revisions.decode(Revisions.none.encodeNext(0), etcd)
@@ -37,7 +37,7 @@ void t.test('revisions of the store grow with those of etcd, jump where they con
 
 void t.test('sorted keys are in the order of their bytes, whatever was added and removed', async t => {
   const key = fc.string({ unit: 'binary', maxLength: 3 })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(fc.tuple(fc.boolean(), key), { maxLength: 60 }), key, (steps, from) => {
       const [sorted, plain] = [new SortedKeys(), new Set<string>()]
       for (const [isAdded, each] of steps) {

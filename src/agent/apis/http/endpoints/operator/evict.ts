@@ -226,10 +226,7 @@ function keysOfJoinedHosts(
   deleted: readonly AclToken[],
   nodes: readonly string[],
 ): (OpenAccess & { host: string; isCertain: boolean })[] {
-  const hosts = [
-    ...deleted.flatMap(each => each.joinedHost ?? []),
-    ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta)),
-  ]
+  const hosts = [...deleted.flatMap(each => each.joinedHost ?? []), ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta))]
   return [...new Set(hosts)].map(host => ({
     host,
     Text: `${host} can call partners until its certificates expire, and may have copied the keys and tokens of this cluster.`,

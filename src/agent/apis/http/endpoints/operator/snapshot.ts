@@ -28,11 +28,7 @@ function isManagement({ agent, caller }: ServerCall): boolean {
 
 async function save(call: ServerCall): Promise<RawReply> {
   refusePeer(call, shared)
-  const secrets = call.query.has('without-key')
-    ? 'sealed'
-    : isManagement(call)
-      ? 'opened'
-      : 'withheld'
+  const secrets = call.query.has('without-key') ? 'sealed' : isManagement(call) ? 'opened' : 'withheld'
   const { archive, revision } = await call.agent.backup.save(secrets)
   return {
     kind: 'stream',

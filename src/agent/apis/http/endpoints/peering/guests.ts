@@ -1,6 +1,5 @@
 /** /v1/isthmus/guests: partners who call with client certificates. A guest is deleted like a peering, or offboarded with its shares. */
 import { advised, commandsIn, isthmus, plainText } from '../../../../../lib/text/advice.ts'
-import { groupBy } from '../../../../../lib/collections/group-by.ts'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { hostPort } from '../../../../../lib/net/address.ts'
 import { wanAddress } from '../../../../../mesh/catalog/service.ts'
@@ -40,7 +39,7 @@ const texts = { prefix: 'Request decode failed' }
 
 /** The shares that the caller may read, by peer. */
 function sharesByPeer(call: Call, peers?: string[]): Map<string, ShareRow[]> {
-  return groupBy(shareRows(sharingView(sharingSource(call)), call.agent.tables, peers), row => row.Peer)
+  return Map.groupBy(shareRows(sharingView(sharingSource(call)), call.agent.tables, peers), row => row.Peer)
 }
 
 function viewOf({ name, guest, modifyIndex }: StoredPeering, shares: readonly ShareRow[] = [], call: Call): GuestView {

@@ -1,5 +1,4 @@
 /** GET /v1/isthmus/status: groups the shares, imports, last calls and problems by partner. It decides nothing about access itself. */
-import { groupBy } from '../../../../../lib/collections/group-by.ts'
 import { compareText } from '../../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../../lib/net/address.ts'
 import { encode } from '../../../../../lib/shape.ts'
@@ -35,17 +34,17 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   const { agent, unfiltered } = call
   const [causes, observed] = await Promise.all([agent.traffic.causes(viewerOf(call)), agent.observations.list()])
   const problems = causes.map(each => encode(Problem, each) as StatusProblem)
-  const ofPeers = groupBy(problems, each => each.Peer)
+  const ofPeers = Map.groupBy(problems, each => each.Peer)
   const unserved = new Map(causes.flatMap(each => (each.kind === 'share-down' ? [[each.service, `${each.text}; ${each.advice}`]] : [])))
-  const lastCalls = groupBy(
+  const lastCalls = Map.groupBy(
     observed
       .filter(({ service }) => viewerOf(call).allows('service', 'read', service))
       .flatMap(({ service, lastCalls: calls = [] }) => calls.map(each => Object.assign({ service }, each))),
     each => each.peeringId,
   )
-  const shares = groupBy(await listShares(call), row => row.Peer)
-  const imports = groupBy(importRows(unfiltered), row => row.Peer)
-  const upstreams = groupBy(imports.size > 0 ? peerUpstreams(call) : [], each => each.destination)
+  const shares = Map.groupBy(await listShares(call), row => row.Peer)
+  const imports = Map.groupBy(importRows(unfiltered), row => row.Peer)
+  const upstreams = Map.groupBy(imports.size > 0 ? peerUpstreams(call) : [], each => each.destination)
   const hosts = unfiltered.gateways().value.flatMap(({ node }) => (isHostOfUp(node.meta) ? node.node : []))
   const hasHostWideNames = unfiltered.gateways().value.some(({ node }) => node.meta?.[hostWideMeta])
   const names = new Set([...unfiltered.peerings().value.map(each => each.name), ...shares.keys(), ...imports.keys()])
@@ -115,7 +114,7 @@ function covers(inRow: string, name: string): boolean {
 /** Names the nodes of an address if only some of the `hosts` of `isthmus up` have it. */
 function addressesOf(upstreams: { at: string; node: string }[], hosts: string[]): string[] {
   return Array.from(
-    groupBy(upstreams, each => each.at),
+    Map.groupBy(upstreams, each => each.at),
     ([at, same]) => {
       const having = hosts.filter(host => same.some(each => each.node === host))
       return having.length === 0 || having.length === hosts.length ? at : `${at} on ${having.join(' and ')}`

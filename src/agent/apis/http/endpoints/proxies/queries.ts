@@ -2,7 +2,6 @@
  * The routes that ask the proxies of a host, and the route of their answers. A client agent relays them to the server that has its streams.
  */
 import * as z from 'zod'
-import { groupBy } from '../../../../../lib/collections/group-by.ts'
 import { buildName } from '../../../../../lib/version.ts'
 import { isSameName } from '../../../../../mesh/names/service-name.ts'
 import { maxAnswerBytes, EndpointProbe, ProcessLog, logsPath, probePath } from '../../../../../wire/proxies/proxy-queries.ts'
@@ -39,7 +38,7 @@ async function recentLogs(call: ServerCall) {
     logs,
   } = call.agent
   // The sidecars of one process have the same log, so a few stand for all.
-  const proxies = [...groupBy(queries.on(askedNode(call)), each => each.kind).values()].flatMap(each => each.slice(0, 16))
+  const proxies = [...Map.groupBy(queries.on(askedNode(call)), each => each.kind).values()].flatMap(each => each.slice(0, 16))
   const answers = await Promise.all(proxies.map(each => queries.ask(each, { kind: 'log' }, ProcessLog, timeoutsMs.log)))
   const byProcess = new Map(answers.flatMap(each => (each ? [[`${each.role} ${each.pid}`, each] as const] : [])))
   return json([{ role: 'server', pid: process.pid, version: buildName, lines: logs.recent }, ...byProcess.values()] satisfies ProcessLog[])

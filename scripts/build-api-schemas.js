@@ -1,13 +1,13 @@
 // Derives JSON Schemas from the response types in src/wire/api, for the OpenAPI document. The agent reads the result only when that document is requested.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { API, SymbolFlags, TypeFlags } from 'typescript/unstable/sync'
+import { API, SymbolFlags, TypeFlags } from 'typescript/sync'
 
 export function buildApiSchemas(root, target) {
   const folder = join(root, 'src', 'wire', 'api')
   const compiler = new API({ cwd: root })
   try {
-    const [{ program, checker }] = compiler.updateSnapshot({ openProjects: [join(folder, 'tsconfig.json')] }).getProjects()
+    const [{ program, checker }] = compiler.createSnapshot({ openProjects: [join(folder, 'tsconfig.json')] }).getProjects()
     const exported = program
       .getSourceFileNames()
       .filter(path => path.startsWith(`${folder}/`))

@@ -161,7 +161,7 @@ export const mesh: Mesh = {
     current.mesh = undefined
     await closed?.close()
   },
-  fetch: (input, init) => fetch(input, { ...init, dispatcher: mesh.dispatcher } as unknown as RequestInit),
+  fetch: (input, init) => fetch(input, { ...init, dispatcher: mesh.dispatcher }),
   get dispatcher() {
     return (dispatcher ??= createDispatcher())
   },

@@ -88,7 +88,7 @@ export async function readSlowly(t: Test, { bodyBytes, app, memory, ask }: Slowl
       const sent = nextRequest().then(([, response]) => pipeline(body.stream, response))
       const [request, response] = ask('GET')
       request.end()
-      await Promise.all([sent, pipeline(await response, reader.stream)])
+      await Promise.all([sent, response.then(body => pipeline(body, reader.stream))])
     })
     t.equal(reader.hash.digest('hex'), body.hash.digest('hex'))
   })

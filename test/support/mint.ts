@@ -81,7 +81,7 @@ export class Mint {
   #withNewKey(issuer: Minted | undefined, commonName: string | undefined, wish: LeafOptions): Minted {
     const paths = this.#paths()
     const { publicKey, privateKey } = wish.ed25519 ? generateKeyPairSync('ed25519') : generateKeyPairSync('ec', { namedCurve: 'P-256' })
-    const keyPem = String(privateKey.export({ type: 'pkcs8', format: 'pem' }))
+    const keyPem = privateKey.export({ type: 'pkcs8', format: 'pem' })
     writeFileSync(paths.keyPath, keyPem, { mode: 0o600 })
     writeFileSync(paths.certPath, this.#certificate(issuer ?? { keyPem }, nameOf(commonName), spkiOf(publicKey), wish))
     return this.#minted(paths)

@@ -65,7 +65,7 @@ export function issue(subject: string, options: IssueOptions = {}): Issued {
   const leaf = der.pem('CERTIFICATE', der.encode(der.sequence(body, algorithm, der.bits(sign('sha256', der.encode(body), signer)))))
   return {
     cert: leaf + (issuer && !issuer.isRoot ? issuer.cert : ''),
-    key: privateKey.export({ type: 'pkcs8', format: 'pem' }).toString(),
+    key: privateKey.export({ type: 'pkcs8', format: 'pem' }),
     subject,
     fingerprint: new X509Certificate(leaf).fingerprint256,
     privateKey,

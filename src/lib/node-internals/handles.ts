@@ -1,5 +1,5 @@
 /** The native handles below Node's sockets and servers, for the jobs that have no public API. */
-import { Socket, type AddressInfo, type SocketConstructorOpts } from 'node:net'
+import { Socket, type AddressInfo } from 'node:net'
 import { getSystemErrorName } from 'node:util'
 import type { ReadSize } from './read-size.ts'
 
@@ -82,7 +82,7 @@ export function wrappedStream(socket: object): unknown {
 
 /** The symbols under which a socket stores its option `onread`. */
 export function onreadSlots(): { kBuffer: symbol; kBufferGen: symbol; kBufferCb: symbol } | undefined {
-  const socket = new Socket({ onread: { buffer: () => Buffer.alloc(1), callback: () => true } } as SocketConstructorOpts)
+  const socket = new Socket({ onread: { buffer: () => Buffer.alloc(1), callback: () => true } })
   const [kBuffer, kBufferGen, kBufferCb] = ['kBuffer', 'kBufferGen', 'kBufferCb'].map(name => slotOf(socket, name))
   return kBuffer && kBufferGen && kBufferCb ? { kBuffer, kBufferGen, kBufferCb } : undefined
 }

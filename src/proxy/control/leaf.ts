@@ -261,7 +261,7 @@ export function identityOf(certPem: string, key: KeyObject): ProxyIdentity {
   return {
     uri: spiffeUriOf(leaf) ?? '',
     certPem,
-    keyPem: key.export({ type: 'sec1', format: 'pem' }).toString(),
+    keyPem: key.export({ type: 'sec1', format: 'pem' }),
     generation: createHash('sha256').update(leaf.raw).digest('hex'),
     validAfterMs: Date.parse(leaf.validFrom),
     validBeforeMs: Date.parse(leaf.validTo),

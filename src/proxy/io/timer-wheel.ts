@@ -3,7 +3,7 @@
  * create and cancel no timers, but time out up to one tick late.
  */
 import { ChurnSet } from '../../lib/collections/churn.ts'
-import { systemClock, type Clock, type Timer } from '../../lib/clock.ts'
+import { systemClock, type Clock } from '../../lib/clock.ts'
 
 export interface Watched {
   check(nowMs: number): void
@@ -13,7 +13,7 @@ export class TimerWheel {
   readonly clock: Clock
   private readonly tickMs: number
   private readonly watched = new ChurnSet<Watched>()
-  private timer: Timer | undefined
+  private isScheduled = false
 
   constructor(clock: Clock = systemClock, tickMs = 500) {
     this.clock = clock
@@ -22,18 +22,23 @@ export class TimerWheel {
 
   add(entry: Watched): void {
     this.watched.add(entry)
-    this.timer ??= this.clock.after(this.tickMs, this.tick)
+    this.schedule()
   }
 
   delete(entry: Watched): void {
     this.watched.delete(entry)
   }
 
+  private schedule(): void {
+    if (!this.isScheduled) this.clock.after(this.tickMs, this.tick)
+    this.isScheduled = true
+  }
+
   private readonly tick = (): void => {
-    this.timer = undefined
+    this.isScheduled = false
     const now = this.clock.monotonicMs()
     for (const entry of this.watched) entry.check(now)
-    if (this.watched.size > 0) this.timer ??= this.clock.after(this.tickMs, this.tick)
+    if (this.watched.size > 0) this.schedule()
   }
 }
 

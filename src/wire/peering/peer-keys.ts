@@ -9,7 +9,7 @@ import type { TrustBundle } from '../../mesh/peering/peering.ts'
  */
 export function keyIdsOfBundle({ trustDomain, exportedPartition, rootPems }: Omit<TrustBundle, 'peer'>): string[] {
   return rootPems.map(pem => {
-    const key = new X509Certificate(pem).publicKey.export({ type: 'spki', format: 'pem' }).toString()
+    const key = new X509Certificate(pem).publicKey.export({ type: 'spki', format: 'pem' })
     return hash('sha256', `${trustDomain} ${partitionOf(exportedPartition)} ${key}`, 'base64url').slice(0, 22)
   })
 }

@@ -62,7 +62,7 @@ await t.test('two partitions with an open port each call a partner behind NAT', 
   await Promise.all([partner.exports(['one', 'two'], 'api'), admit(partner, 'one')])
   await Promise.all([
     ...[a, b].flatMap((team, i) => [team.gateway(), team.service('web', upstreamsTo('partner', [ports[i]!]))]),
-    partner.gateway(...behindNat((await freePorts(1))[0]!)),
+    freePorts(1).then(([port]) => partner.gateway(...behindNat(port!))),
     partner.service('api'),
   ])
   await t.resolves(reach(ports, ['default', '403']))

@@ -42,14 +42,15 @@ await registerWeb(
   names.map(name => ({ DestinationName: name, LocalBindPort: local![name] })),
 )
 const allowed = { isthmus_allowed_origins: ['https://shop.example'] }
-await registerWeb(east, [
-  ...names.map(name => ({
+await registerWeb(
+  east,
+  names.map(name => ({
     DestinationName: name,
     DestinationPeer: westName,
     LocalBindPort: partner![name],
     Config: name === 'front' ? allowed : {},
   })),
-])
+)
 await Promise.all([
   ...['api', 'db', 'web'].map(name => west.proxy(name, 'sidecar', '--for', name)),
   west.proxy('exit', 'gateway', '--kind', 'terminating', '--name', 'exit', '--address', `127.0.0.1:${exitPort}`),

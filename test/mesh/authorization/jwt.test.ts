@@ -34,7 +34,7 @@ t.test('any text is a token or none', async t => {
   )
   const base64 = fc.stringMatching(/^[A-Za-z0-9_-]{0,30}$/)
   await fc.assert(
-    fc.property(base64, base64, base64, (...parts) => void parseToken(parts.join('.'))),
+    fc.property(base64, base64, base64, (a, b, c) => void parseToken(`${a}.${b}.${c}`)),
     { numRuns: 300 },
   )
   t.pass()

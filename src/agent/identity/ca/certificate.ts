@@ -94,7 +94,7 @@ export async function newPrivateKey(kind: KeyKind): Promise<KeyObject> {
 
 /** A private key in Consul's formats: SEC1 for EC, PKCS#1 for RSA. */
 export function privateKeyPem(key: KeyObject): string {
-  return key.export({ format: 'pem', type: key.asymmetricKeyType === 'rsa' ? 'pkcs1' : 'sec1' }) as string
+  return key.export({ format: 'pem', type: key.asymmetricKeyType === 'rsa' ? 'pkcs1' : 'sec1' })
 }
 
 /** A CA's common name: provider, a random id in base 36, and the start of the cluster's id. */

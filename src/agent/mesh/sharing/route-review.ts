@@ -78,9 +78,9 @@ function newTerms(access: NameAccess, route: RouteAccess, former: NameAccess, fo
   if (formerRoutes.length === 0) return terms
   // A new term of the called name opens nothing.
   if (!isSameJson(former.own.source, access.own.source)) return []
-  const known = formerRoutes.flatMap(each => termsOnlyAtName(former, each))
+  const known = new Set(formerRoutes.flatMap(each => termsOnlyAtName(former, each)))
   // A target with other paths than before may have become stricter, so only a request that passes counts.
-  return terms.filter(term => !known.includes(term) && (term !== 'paths' || leakedSample(route, route.rules[0]!, route.atTarget!)))
+  return terms.filter(term => !known.has(term) && (term !== 'paths' || leakedSample(route, route.rules[0]!, route.atTarget!)))
 }
 
 /** Returns the peers whose calls to the name the entries may change. */

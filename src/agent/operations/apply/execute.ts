@@ -102,7 +102,7 @@ export class Execution {
       this.warnings.add(messageOf(error))
     })
     if (!result) return undefined
-    const { Diff, Changes = [], Warnings, Access } = result
+    const { Diff, Changes, Warnings, Access } = result
     for (const each of Changes)
       if (each.Kind === 'service-intentions' && each.Action === 'add' && each.IsDenial)
         this.#denials.set(shareKey(each.Name, `${each.Caller}@${each.Peer}`), diffLine(each))

@@ -88,7 +88,7 @@ function groupedLines(problems: readonly StatusProblem[]): string[] {
   })
 }
 
-function statusLines({ Time, Partners, Problems, Apps = [] }: Status): string[] {
+function statusLines({ Time, Partners, Problems, Apps }: Status): string[] {
   return [
     ...Problems.flatMap(problemLines),
     ...Partners.flatMap(each => partnerLines(each, Date.parse(Time))),

@@ -56,7 +56,7 @@ const connect = (t: Test) => async (calls: Record<string, NodeCall>, server: Tes
   const { certPem } = await ca.signCsr(createCsr(key, uri), uri)
   const identity: NodeIdentity = {
     certPem,
-    privateKeyPem: key.export({ type: 'pkcs8', format: 'pem' }) as string,
+    privateKeyPem: key.export({ type: 'pkcs8', format: 'pem' }),
     roots: ca.roots().value.roots.map(root => root.rootCert),
     trustDomain: ca.trustDomain,
     datacenter: 'dc1',

@@ -16,7 +16,7 @@ import { infinityKey } from '../../../support/infinity-key.ts'
 import { until } from '../../../support/until.ts'
 
 const { publicKey, privateKey } = generateKeyPairSync('ec', { namedCurve: 'P-256' })
-const pem = publicKey.export({ type: 'spki', format: 'pem' }) as string
+const pem = publicKey.export({ type: 'spki', format: 'pem' })
 const base64url = (value: unknown) => Buffer.from(JSON.stringify(value)).toString('base64url')
 
 function tokenOf(claims: object, header: object = { alg: 'ES256' }): string {

@@ -121,7 +121,7 @@ if (process.env['ISTHMUS_RECORD']) {
   t.test('records what the present agent says', async t => {
     const key = await createKey()
     const { alpn, token, messages } = await presentMessages(t)
-    const privateKeyPem = key.export({ type: 'pkcs8', format: 'pem' }) as string
+    const privateKeyPem = key.export({ type: 'pkcs8', format: 'pem' })
     const recording: Recording = {
       alpn,
       labels: proofLabels,

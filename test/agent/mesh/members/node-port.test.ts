@@ -58,7 +58,7 @@ async function scene(t: Test, options: Partial<NodePortOptions> = {}) {
     const { certPem } = await ca.signCsr(createCsr(key, uri), uri)
     const identity: NodeIdentity = {
       certPem,
-      privateKeyPem: key.export({ type: 'pkcs8', format: 'pem' }) as string,
+      privateKeyPem: key.export({ type: 'pkcs8', format: 'pem' }),
       roots: ca.roots().value.roots.map(root => root.rootCert),
       trustDomain,
       datacenter: 'dc1',

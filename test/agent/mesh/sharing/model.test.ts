@@ -194,11 +194,11 @@ function checkShareList(decided: Decisions[]) {
     if (row?.Service === call.service) assert.equal(row.Exported, decided[at]!.length > 0, `${call.text}: Exported`)
     for (const { target, passes } of decided[at]!) {
       assert.equal(row !== undefined && allows(row.Access, call, target), passes, `${call.text} at ${target}: the list has ${row?.Access}`)
-      if (passes) assert.match(row!.State!, /active|audited/, `${call.text}: State`)
+      if (passes) assert.match(row!.State, /active|audited/, `${call.text}: State`)
     }
     if (at % requests.length > 0) continue
     const isOpen = decided.slice(at, at + requests.length).some(each => partOf(each) > 0)
-    if (isOpen || (row?.Service === call.service && /denied|expired/.test(row.State!)))
+    if (isOpen || (row?.Service === call.service && /denied|expired/.test(row.State)))
       assert.equal(accessOf(call, call.service, rules).length > 0, isOpen, `${call.text}: Still open`)
   }
 }

@@ -157,7 +157,7 @@ export function validityOf({ certPem }: Pick<Identity, 'certPem'>): Validity {
 }
 
 function pemOf(key: KeyObject): string {
-  return key.export({ type: 'pkcs8', format: 'pem' }) as string
+  return key.export({ type: 'pkcs8', format: 'pem' })
 }
 
 function readable(check: () => boolean): boolean {

@@ -175,8 +175,8 @@ void t.test('a server with a named certificate goes on when etcd begins to ask f
 void t.test('the store logs in again when etcd takes its token no longer', { skip }, async t => {
   const { privateKey, publicKey } = generateKeyPairSync('rsa', { modulusLength: 2048 })
   const keys = t.testdir({
-    'private.pem': privateKey.export({ type: 'pkcs1', format: 'pem' }) as string,
-    'public.pem': publicKey.export({ type: 'spki', format: 'pem' }) as string,
+    'private.pem': privateKey.export({ type: 'pkcs1', format: 'pem' }),
+    'public.pem': publicKey.export({ type: 'spki', format: 'pem' }),
   })
   const tokens = `jwt,pub-key=${keys}/public.pem,priv-key=${keys}/private.pem,sign-method=RS256,ttl=10m`
   const etcd = await startEtcd({ flags: { 'auth-token': tokens } })

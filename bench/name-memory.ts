@@ -1,5 +1,5 @@
 /** Memory that an agent on another host needs for the names that its DNS server knows: 10,000 services of three instances. Needs `--expose-gc`. */
-import { NameCache } from '../src/agent/apis/client/dns/answer-cache.ts'
+import { NameCache } from '../src/agent/client/dns/answer-cache.ts'
 import { nameKeyOf, parseNameAnswer } from '../src/wire/dns/remote-names.ts'
 
 const names = 10_000

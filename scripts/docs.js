@@ -114,15 +114,15 @@ async function metrics(which) {
   const { ProxyMetrics } = await load('proxy/telemetry/metrics.js')
   const { peeringMetrics } = await load('agent/mesh/peering/metrics.js')
   const { dnsMetrics } = await load('agent/mesh/dns/metrics.js')
-  const { nameMetrics } = await load('agent/apis/client/dns/names.js')
+  const { nameMetrics } = await load('agent/client/dns/names.js')
   const { memberMetrics } = await load('agent/mesh/members/roster.js')
   const { serverMetrics } = await load('agent/apis/http/endpoints/agent/server-metrics.js')
   const { joinMetrics } = await load('agent/mesh/members/admission.js')
-  const { expiryGauge } = await load('agent/identity/tls/certificate-expiry.js')
+  const { expiryGauge } = await load('agent/apis/tls/certificate-expiry.js')
   const { meshMetrics } = await load('agent/operations/diagnostics/metrics.js')
   const { storeMetrics } = await load('agent/state/store/metrics.js')
   const { apiMetrics } = await load('agent/apis/http/metrics.js')
-  const { measureLink } = await load('agent/apis/client/link/metrics.js')
+  const { measureLink } = await load('agent/client/link/metrics.js')
   const { envoyMetrics } = await load('agent/apis/xds/metrics.js')
   const agent = createRegistry('agent')
   peeringMetrics(agent, () => [])
@@ -166,8 +166,8 @@ async function problems(before) {
 
 /** Keys of a schema with their defaults. Keys in blocks are written with a dot. */
 async function servedKeys(before) {
-  const { FileConfig } = await load('agent/identity/config/schema.js')
-  const { fileKeys } = await load('agent/identity/config/split-unsupported.js')
+  const { FileConfig } = await load('agent/config/schema.js')
+  const { fileKeys } = await load('agent/config/split-unsupported.js')
   const { formatDuration } = await load('lib/duration.js')
   const rows = []
   const visit = (schema, path) => {
@@ -195,8 +195,8 @@ async function servedKeys(before) {
 }
 
 async function takenKeys() {
-  const { UnservedConfig } = await load('agent/identity/config/unserved.js')
-  const { fileKeys } = await load('agent/identity/config/split-unsupported.js')
+  const { UnservedConfig } = await load('agent/config/unserved.js')
+  const { fileKeys } = await load('agent/config/split-unsupported.js')
   const { globalRegistry } = await import('zod')
   const byNote = new Map()
   const visit = (schema, path) => {

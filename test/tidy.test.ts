@@ -22,7 +22,7 @@ const table: Row[] = [
     packages: ['node:*', 'pino', 'prom-client', 'zod', 'node-forge', 're2js', 'yaml'],
     why: 'the floor: knows nothing of meshes',
   },
-  { at: 'src/agent/state/lib', src: ['src/lib'], packages: ['node:*'], why: 'like lib, but only the agent needs it; all its folders may' },
+  { at: 'src/agent/lib', src: ['src/lib'], packages: ['node:*'], why: 'like lib, but only the agent needs it; all its folders may' },
   { at: 'src/mesh', src: ['src/lib'], packages: ['zod', 're2js'], why: 'nouns and decisions: pure, no sockets, no timers, no node:' },
   {
     at: 'src/wire',
@@ -206,7 +206,7 @@ const table: Row[] = [
   },
   {
     at: 'src/agent/mesh/dns',
-    src: [...everyMesh, 'src/wire', 'src/agent/state/catalog', 'src/agent/identity/acl/resolver.ts', 'src/agent/identity/config'],
+    src: [...everyMesh, 'src/wire', 'src/agent/state/catalog', 'src/agent/identity/acl/resolver.ts', 'src/agent/config'],
     packages: ['node:*', 'dns-packet', 'lru-cache'],
     why: 'a server',
   },
@@ -237,7 +237,7 @@ const table: Row[] = [
     why: 'a server: for the agents of other hosts',
   },
   {
-    at: 'src/agent/apis/client',
+    at: 'src/agent/client',
     src: [
       ...everyMesh,
       'src/wire',
@@ -251,7 +251,7 @@ const table: Row[] = [
     why: 'an agent on another host: what it asks its servers for',
   },
   {
-    at: 'src/agent/identity/config',
+    at: 'src/agent/config',
     src: [
       ...everyMesh,
       'src/wire/cluster/node-link.ts',
@@ -399,7 +399,7 @@ t.test('each folder imports only what its row in the table allows', t => {
     }
     for (const name of importsOf(path)) {
       const allowed = name.startsWith('src/')
-        ? [row.at, ...row.src, ...(within(path, 'src/agent') ? ['src/agent/state/lib'] : [])].some(folder => within(name, folder))
+        ? [row.at, ...row.src, ...(within(path, 'src/agent') ? ['src/agent/lib'] : [])].some(folder => within(name, folder))
         : row.packages.includes(name.startsWith('node:') ? 'node:*' : packageOf(name)) || row.packages.includes(name)
       if (!allowed) t.fail(`${path} imports ${name}, which ${row.at} (${row.why}) must not`)
     }
@@ -412,13 +412,13 @@ t.test('each folder imports only what its row in the table allows', t => {
 const layers = {
   'src/mesh':
     'names filter config match catalog routing sharing acl peering snapshot failures telemetry diagnostics apply balance authorization plan edge validation envoy explain access',
-  'src/agent': 'state nodes identity mesh operations apis wiring .',
-  'src/agent/state': 'lib store catalog audit backup kv',
+  'src/agent': 'lib state nodes identity config mesh operations client apis wiring .',
+  'src/agent/state': 'store catalog audit backup kv',
   'src/agent/nodes': 'local servers agentless',
-  'src/agent/identity': 'acl ca config tls',
+  'src/agent/identity': 'acl ca',
   'src/agent/mesh': 'dns peering members sharing snapshots traffic',
   'src/agent/operations': 'apps diagnostics observed apply notify',
-  'src/agent/apis': 'grpc xds client http',
+  'src/agent/apis': 'tls grpc xds http',
   'src/agent/wiring': 'self telemetry data cluster partitions listeners .',
   'src/proxy':
     'link keys io mux sockets http1 telemetry http2 identity upstream control quotas outbound inbound terminating gateway edge by-name capture . shared',

@@ -12,17 +12,17 @@ import { followsFileMeta } from '../mesh/catalog/single-host.ts'
 import { openAgentLog } from './wiring/telemetry/agent-log.ts'
 import { ownApi } from './operations/apply/own-api.ts'
 import type { ClientOptions } from './client-agent.ts'
-import { checkConsulData } from './identity/config/consul-data.ts'
-import type { JoinSettings } from './identity/config/join-settings.ts'
-import { loadConfig, type AgentConfig, type ConfigSources } from './identity/config/load.ts'
-import { watchConfigFiles } from './identity/config/watch-files.ts'
+import { checkConsulData } from './config/consul-data.ts'
+import type { JoinSettings } from './config/join-settings.ts'
+import { loadConfig, type AgentConfig, type ConfigSources } from './config/load.ts'
+import { watchConfigFiles } from './config/watch-files.ts'
 import { type ServerParts, isServer, type LocalParts } from './apis/http/parts.ts'
 import { startListeners, type ListenerOptions, type Listeners } from './wiring/listeners/listeners.ts'
 import type { NodeAccess } from './mesh/members/node-access.ts'
 import { joinedHostToken, openOwnAccess } from './wiring/self/own-access.ts'
-import { loadTlsFiles } from './identity/tls/tls-files.ts'
+import { loadTlsFiles } from './apis/tls/tls-files.ts'
 import { startTelemetry } from './wiring/telemetry/statsd-sinks.ts'
-import type { PeriodicTask } from './state/lib/periodic-task.ts'
+import type { PeriodicTask } from './lib/periodic-task.ts'
 
 export interface AgentOptions {
   logger?: Logger
@@ -154,7 +154,7 @@ export interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'rel
 
 async function openClient(config: AgentConfig, settings: JoinSettings, context: ClientOptions): Promise<OpenedAgent> {
   const { wireClient } = await import('./client-agent.ts')
-  const { startClientDnsServer } = await import('./apis/client/dns/server.ts')
+  const { startClientDnsServer } = await import('./client/dns/server.ts')
   const { parts, ca, relay, names, dnsToken, left } = await wireClient(config, settings, context)
   const { metrics, resolver } = parts
   const dns = { names, metrics, resolver, defaultToken: dnsToken, logger: context.logger, datacenter: parts.config.datacenter }

@@ -1,6 +1,6 @@
 /** `isthmus join-token` against an agent: what it prints, and that the secret is shown once. */
 import t from 'tap'
-import { join } from '../../src/agent/apis/client/link/joining.ts'
+import { join } from '../../src/agent/client/link/joining.ts'
 import { systemClock } from '../../src/lib/clock.ts'
 import { createKey } from '../../src/lib/tls/signing-request.ts'
 import { decodeJoinToken } from '../../src/wire/cluster/join-token.ts'

@@ -3,7 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { startAgent } from '../../src/agent/agent.ts'
-import { loadConfig } from '../../src/agent/identity/config/load.ts'
+import { loadConfig } from '../../src/agent/config/load.ts'
 import { silentLogger } from '../../src/lib/log.ts'
 import { isthmus } from './harness.ts'
 

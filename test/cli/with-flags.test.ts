@@ -47,8 +47,8 @@ const sameAgentCommand = new RegExp(String.raw`\bisthmus (?:${commands.join('|')
 /** The commands in these files are in logs, or in texts that the CLI prints without flags. No code searches for them. */
 const printedAsIs = `
   agent/identity/acl/access-control.ts agent/identity/acl/agent-token-check.ts agent/identity/acl/denials.ts agent/operations/apply/draft.ts agent/state/backup/backup.ts
-  agent/identity/ca/root-keeper.ts agent/state/catalog/entries/bootstrap-entries.ts agent/state/catalog/history-writes.ts agent/apis/client/link/joining.ts
-  agent/identity/config agent/wiring/listeners agent/mesh/members agent/operations/notify/message.ts agent/state/store agent/mesh/peering/warnings.ts agent/apis/http/parameters.ts
+  agent/identity/ca/root-keeper.ts agent/state/catalog/entries/bootstrap-entries.ts agent/state/catalog/history-writes.ts agent/client/link/joining.ts
+  agent/config agent/wiring/listeners agent/mesh/members agent/operations/notify/message.ts agent/state/store agent/mesh/peering/warnings.ts agent/apis/http/parameters.ts
   agent/apis/http/endpoints/agent/agent.ts agent/apis/http/endpoints/connect/intentions.ts api-client/default-agent.ts mesh/catalog/registration.ts
   mesh/explain/entry-with-source.ts wire/sharing/invitation.ts wire/cluster/join-token.ts`
 const advising = [

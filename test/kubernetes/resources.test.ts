@@ -2,7 +2,7 @@
 import { Mesh } from '../../src/mesh/config/config-entry.ts'
 import t from 'tap'
 import { parseAllDocuments } from 'yaml'
-import { actingAs } from '../../src/agent/state/lib/actor.ts'
+import { actingAs } from '../../src/agent/lib/actor.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { definitionsTemplate } from '../../src/kubernetes/resources/definitions.ts'
 import { ServiceDefaults } from '../../src/mesh/config/config-entry.ts'

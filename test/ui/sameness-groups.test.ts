@@ -1,7 +1,7 @@
 // A sameness group is created in the browser, and its exports and intentions are edited beside those of a local caller.
 import t from 'tap'
 import { silentLogger, startAgent } from '../../src/index.ts'
-import { api } from '../agent/apis/client/partition-scene.ts'
+import { api } from '../agent/client/partition-scene.ts'
 import { eventually } from '../support/until.ts'
 import { dialogOf, field, inspect, newProfile, press, save, seen, skip, startBrowser, uiSettings, uiUrl } from './browser.ts'
 

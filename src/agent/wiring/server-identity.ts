@@ -2,7 +2,7 @@
 import { Closing } from '../../lib/closing.ts'
 import { AccessControl, type AccessControlOptions } from '../identity/acl/access-control.ts'
 import { CertificateAuthority, type CertificateAuthorityOptions } from '../identity/ca/authority.ts'
-import type { AgentConfig } from '../identity/config/load.ts'
+import type { AgentConfig } from '../config/load.ts'
 import { withManagementToken } from './self/own-access.ts'
 import type { Servers } from '../nodes/servers/servers.ts'
 

@@ -2,7 +2,7 @@
 import { hostPort } from '../../lib/net/address.ts'
 import { Closing } from '../../lib/closing.ts'
 import { CertificateAuthority } from '../identity/ca/authority.ts'
-import type { AgentConfig } from '../identity/config/load.ts'
+import type { AgentConfig } from '../config/load.ts'
 import { startGrpcServer, type GrpcServer } from '../apis/grpc/server.ts'
 import { Peerings, type PeeringsOptions } from '../mesh/peering/peerings.ts'
 

@@ -1,7 +1,7 @@
 /** Reports the effect of a custom resource's write on partners, as a Kubernetes event on that resource and in the server's log. */
 import type { ResourceScope } from './enforcement.ts'
 import type { Scope } from './work-queue.ts'
-import type { CommittedChange } from '../../agent/state/lib/actor.ts'
+import type { CommittedChange } from '../../agent/lib/actor.ts'
 import { accessDeciding, effectLists, effectsOfChanges } from '../../agent/mesh/sharing/effects.ts'
 import { sendResourceEvent } from './events.ts'
 import { asResource, notesSource } from '../resources/status.ts'

@@ -4,7 +4,7 @@
  * and `isthmus import` also write some kinds of entry. In those, a resource owns only its own items, not the whole entry (entry-parts.ts).
  */
 import { plainText } from '../../lib/text/advice.ts'
-import { currentActor, refineActor } from '../../agent/state/lib/actor.ts'
+import { currentActor, refineActor } from '../../agent/lib/actor.ts'
 import { warningsForWrite } from '../../agent/apis/http/endpoints/config/write-warnings.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { configEntryName, normaliseConfigEntry } from '../../mesh/validation/config-entry-check.ts'

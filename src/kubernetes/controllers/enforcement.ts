@@ -2,7 +2,7 @@
  * Waits in the background until the proxies have confirmed the writes of each custom resource, and gives the result as its Enforced
  * condition. A write is never delayed. A resource whose confirmation a former leader left open is confirmed by all proxies.
  */
-import type { CommittedChange } from '../../agent/state/lib/actor.ts'
+import type { CommittedChange } from '../../agent/lib/actor.ts'
 import type { Unconfirmed } from '../../agent/mesh/traffic/confirm-change.ts'
 import { confirmRestriction } from '../../agent/mesh/traffic/open-restrictions.ts'
 import type { ServiceIntentions } from '../../mesh/config/intention-entry.ts'

@@ -4,7 +4,7 @@
  */
 import { hash } from 'node:crypto'
 import type { TokenIssuer } from '../../mesh/peering/peering-token.ts'
-import type { CommittedChange } from '../../agent/state/lib/actor.ts'
+import type { CommittedChange } from '../../agent/lib/actor.ts'
 import { establishWarnings } from '../../agent/mesh/sharing/establish-warnings.ts'
 import { holdText } from '../../mesh/peering/hold.ts'
 import { MeshError } from '../../lib/errors.ts'

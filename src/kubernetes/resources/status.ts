@@ -1,5 +1,5 @@
 /** Selects the resources of a partition, and reports the outcome of each in its conditions. */
-import { actingAs, type CommittedChange } from '../../agent/state/lib/actor.ts'
+import { actingAs, type CommittedChange } from '../../agent/lib/actor.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { compareText } from '../../lib/collections/order.ts'

@@ -1,8 +1,8 @@
 // Changes of the CA's root in a secure cluster with a peer, a host and an enrolled proxy: who follows, who returns later, and who is named.
 import { readFileSync } from 'node:fs'
 import t from 'tap'
-import { IdentityFile } from '../../../src/agent/apis/client/link/identity.ts'
-import { newerRoots } from '../../../src/agent/apis/client/link/joining.ts'
+import { IdentityFile } from '../../../src/agent/client/link/identity.ts'
+import { newerRoots } from '../../../src/agent/client/link/joining.ts'
 import { advised } from '../../support/scenes/advised.ts'
 import { startCaMesh } from '../../support/scenes/ca-mesh.ts'
 import { onlyDeep } from '../../support/deep.ts'

@@ -4,9 +4,9 @@ import { closeSync, constants, openSync, readdirSync, readFileSync, writeFileSyn
 import { join } from 'node:path'
 import t from 'tap'
 import { createLogger } from '../../../src/lib/log.ts'
-import { LogFile } from '../../../src/agent/state/lib/log-file.ts'
+import { LogFile } from '../../../src/agent/lib/log-file.ts'
 import { LogOutput } from '../../../src/lib/output/log-output.ts'
-import { Syslog } from '../../../src/agent/state/lib/syslog.ts'
+import { Syslog } from '../../../src/agent/lib/syslog.ts'
 import { needsLinux } from '../../support/needs.ts'
 import { eventually } from '../../support/until.ts'
 

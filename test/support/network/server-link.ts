@@ -1,6 +1,6 @@
 // Stands for the connection of an agent to a server: calls reach the server's functions directly, until it is cut.
 import type { Duplex } from 'node:stream'
-import type { ServerLink } from '../../../src/agent/apis/client/link/server-link.ts'
+import type { ServerLink } from '../../../src/agent/client/link/server-link.ts'
 import type { NodeCall } from '../../../src/agent/mesh/members/joined-node.ts'
 import { MeshError } from '../../../src/lib/errors.ts'
 

@@ -3,7 +3,7 @@
  * also starts the HTTP server; other servers are started by the tests that need them.
  */
 import { wireAgent } from '../../../src/agent/server-agent.ts'
-import { type AgentConfig, loadConfig } from '../../../src/agent/identity/config/load.ts'
+import { type AgentConfig, loadConfig } from '../../../src/agent/config/load.ts'
 import { httpOptions } from '../../../src/agent/wiring/listeners/http-api.ts'
 import type { ServerParts } from '../../../src/agent/apis/http/parts.ts'
 import { type HttpServer, type HttpServerOptions, startHttpServer } from '../../../src/agent/apis/http/server.ts'

@@ -1,7 +1,7 @@
 /** Several servers of one cluster in one process, each with its HTTP API. They share an embedded store, so no other program is needed. */
 import { wireAgent, type WiredAgent } from '../../../src/agent/server-agent.ts'
-import { loadConfig } from '../../../src/agent/identity/config/load.ts'
-import type { AgentSettings } from '../../../src/agent/identity/config/schema.ts'
+import { loadConfig } from '../../../src/agent/config/load.ts'
+import type { AgentSettings } from '../../../src/agent/config/schema.ts'
 import { httpOptions } from '../../../src/agent/wiring/listeners/http-api.ts'
 import { startHttpServer } from '../../../src/agent/apis/http/server.ts'
 import { openEmbeddedStore } from '../../../src/agent/state/store/embedded.ts'

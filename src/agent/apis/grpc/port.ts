@@ -10,13 +10,13 @@ import {
 } from 'node:tls'
 import { Server, ServerCredentials, status } from '@grpc/grpc-js'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
-import { OpenSockets } from '../../state/lib/open-sockets.ts'
+import { OpenSockets } from '../../lib/open-sockets.ts'
 import { isPeeringServerName } from '../../../mesh/names/sni.ts'
 import { discoveryService, type DiscoveryCall } from '../../../wire/envoy/service.ts'
 import { messageLimits } from '../../../wire/peering/peer-stream.ts'
 import type { Peerings } from '../../mesh/peering/peerings.ts'
-import { readAhead } from '../../state/lib/read-ahead.ts'
-import { receiveWindow } from '../../state/lib/session-monitor.ts'
+import { readAhead } from '../../lib/read-ahead.ts'
+import { receiveWindow } from '../../lib/session-monitor.ts'
 import { monitorAccepted } from '../../mesh/peering/grpc-sessions.ts'
 
 export type PeerHandlers = Pick<Peerings, 'handlers' | 'release'> & Partial<Pick<Peerings, 'acceptedStreams'>>

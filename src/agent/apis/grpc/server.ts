@@ -8,7 +8,7 @@ import { createSecureContext, type SecureContext, type TlsOptions } from 'node:t
 import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { defaultTlsRules, ruleOptions, type TlsRules } from '../../state/lib/tls-suites.ts'
+import { defaultTlsRules, ruleOptions, type TlsRules } from '../../lib/tls-suites.ts'
 import { isPeeringServerName } from '../../../mesh/names/sni.ts'
 import { peerStreamService } from '../../../wire/peering/peer-stream.ts'
 import type { CertificateAuthority } from '../../identity/ca/authority.ts'

@@ -5,7 +5,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../../../lib/errors.ts'
-import { parsePublicKey } from '../../state/lib/public-key.ts'
+import { parsePublicKey } from '../../lib/public-key.ts'
 import { decode, duration, isObject } from '../../../lib/shape.ts'
 import type { Identity } from '../../../mesh/acl/binding.ts'
 import type { AuthMethod } from '../../../mesh/acl/records.ts'

@@ -3,7 +3,7 @@
  * method cannot create tokens.
  */
 import { randomUUID } from 'node:crypto'
-import { refineActor } from '../../state/lib/actor.ts'
+import { refineActor } from '../../lib/actor.ts'
 import { redacted } from '../../state/audit/redact.ts'
 import type { KeyFailure } from '../../../wire/jwt/key-refresher.ts'
 import type { Clock } from '../../../lib/clock.ts'

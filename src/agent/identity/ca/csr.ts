@@ -5,7 +5,7 @@
 import { createPublicKey, verify, type KeyObject } from 'node:crypto'
 import { MeshError } from '../../../lib/errors.ts'
 import { bytesOf, decode, encode, kindOf, membersOf, oidOf, oids, type Node } from '../../../lib/tls/der.ts'
-import { parsePublicKey } from '../../state/lib/public-key.ts'
+import { parsePublicKey } from '../../lib/public-key.ts'
 
 export interface SigningRequest {
   /** The single URI SAN, as written. */

@@ -6,7 +6,7 @@ import { pause } from '../../../lib/time/abort.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { actingAs } from '../../state/lib/actor.ts'
+import { actingAs } from '../../lib/actor.ts'
 import type { CertificateAuthority } from './authority.ts'
 
 const lookEveryMs = 2000

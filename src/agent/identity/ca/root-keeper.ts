@@ -7,7 +7,7 @@ import { absenceLimitMs, backdateMs } from '../../../lib/time/validity.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { CaRoot, Tables } from '../../state/catalog/tables/tables.ts'
 import type { Op, Store, Watch } from '../../state/store/store.ts'
-import type { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import type { PeriodicTask } from '../../lib/periodic-task.ts'
 import {
   configurationWith,
   isSupplied,

@@ -1,10 +1,10 @@
 /** Deletes former roots and their keys once every leaf that they signed has expired. */
 import type { Clock } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { actingAs } from '../../state/lib/actor.ts'
+import { actingAs } from '../../lib/actor.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { Store } from '../../state/store/store.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 import { deleteRoot, putIssuance, readIssuance, readRoots } from './ca-records.ts'
 
 const everyMs = 3_600_000

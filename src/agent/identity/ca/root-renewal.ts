@@ -7,7 +7,7 @@ import type { Clock, Timer } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { whenDue } from '../../../lib/time/validity.ts'
-import { actingAs } from '../../state/lib/actor.ts'
+import { actingAs } from '../../lib/actor.ts'
 import { isSupplied, type CaState } from './ca-records.ts'
 
 const retryMs = 60_000

@@ -5,7 +5,7 @@
  */
 import type { Clock } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 import type { ServerView } from './server-view.ts'
 
 export interface CutOffWatchOptions {

@@ -8,15 +8,15 @@ import type { Clock, Timer } from '../../../lib/clock.ts'
 import { formatDuration } from '../../../lib/duration.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { sleepAware } from '../../state/lib/sleep-aware-clock.ts'
+import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import { afterRunningFor } from '../../../lib/time/process-pause.ts'
-import { actingAs } from '../../state/lib/actor.ts'
+import { actingAs } from '../../lib/actor.ts'
 import type { JoinedNode } from './joined-node.ts'
 import { LivenessRules, livenessTimes } from './liveness-rules.ts'
 import type { Member, MemberTable } from './members.ts'
 import type { NodeRecords } from './node-records.ts'
 import { aloneView, type ServerView } from './server-view.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 
 export interface LivenessOptions {
   members: MemberTable

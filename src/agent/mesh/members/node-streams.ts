@@ -22,7 +22,7 @@ import {
   type JoinRequest,
   type ServerProof,
 } from '../../../wire/cluster/node-link.ts'
-import { Tunnel } from '../../state/lib/tunnel.ts'
+import { Tunnel } from '../../lib/tunnel.ts'
 import { asJson, joinRequestOf, parsed } from './call-body.ts'
 import type { JoinedNode } from './joined-node.ts'
 import type { ConnectedNode, OtherServer } from './node-callers.ts'

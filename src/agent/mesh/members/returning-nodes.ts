@@ -6,7 +6,7 @@
 import type { X509Certificate } from 'node:crypto'
 import type { Clock } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { actingAs } from '../../state/lib/actor.ts'
+import { actingAs } from '../../lib/actor.ts'
 import { readIssuance } from '../../identity/ca/ca-records.ts'
 import { putRecord, unchanged } from '../../state/catalog/commit.ts'
 import { readGeneration } from '../../state/catalog/generation.ts'

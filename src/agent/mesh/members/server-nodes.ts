@@ -13,7 +13,7 @@ import type { AutopilotSettings } from '../../nodes/servers/autopilot.ts'
 import type { Servers } from '../../nodes/servers/servers.ts'
 import type { Store } from '../../state/store/store.ts'
 import { sharedLeaseMs } from '../../state/store/leader-election.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 import { Member, putMember, type MemberTable } from './members.ts'
 import type { NodeRecords } from './node-records.ts'
 

@@ -6,7 +6,7 @@ import type { Http2Server, Http2Session, Http2Stream } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Client, Server } from '@grpc/grpc-js'
 import { systemClock as clock } from '../../../lib/clock.ts'
-import { SessionMonitor } from '../../state/lib/session-monitor.ts'
+import { SessionMonitor } from '../../lib/session-monitor.ts'
 
 interface ChannelInternals {
   internalChannel?: { subchannelPool?: { pool?: Record<string, { subchannel?: { transport?: { session?: Http2Session } | null } }[]> } }

@@ -3,7 +3,7 @@
  * it was computed from, written together with the secrets.
  */
 import type { StoredPeering, TrustBundle } from '../../../mesh/peering/peering.ts'
-import { actingAs } from '../../state/lib/actor.ts'
+import { actingAs } from '../../lib/actor.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../../state/catalog/commit.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'

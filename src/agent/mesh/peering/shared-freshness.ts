@@ -12,7 +12,7 @@ import { keys } from '../../state/catalog/keys.ts'
 import { keepWatching } from '../../state/store/keep-watching.ts'
 import type { Store, Watch } from '../../state/store/store.ts'
 import type { Term } from '../../state/store/leader-election.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 
 /** This interval plus the digest interval must stay below the age up to which imported data counts as fresh. */
 const writeEveryMs = 10_000

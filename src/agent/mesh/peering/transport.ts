@@ -7,7 +7,7 @@ import { credentials, Metadata, type ClientDuplexStream, type ServiceError } fro
 import { streamRefusals } from '../../../mesh/peering/peering-health.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import type { DialFault } from '../../../lib/dial/dial-fault.ts'
-import { grpcReason } from '../../state/lib/grpc-reason.ts'
+import { grpcReason } from '../../lib/grpc-reason.ts'
 import { dialer } from '../../../lib/dial/dialer.ts'
 import { trustOnly } from '../../../lib/tls/tls-trust.ts'
 import { GrpcClient } from '../../../wire/grpc/grpc-client.ts'

@@ -4,7 +4,7 @@
  */
 import { type Advice, advise, plainText } from '../../../lib/text/advice.ts'
 import { runInSlices } from '../../../lib/time/slices.ts'
-import type { CommittedChange } from '../../state/lib/actor.ts'
+import type { CommittedChange } from '../../lib/actor.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import { isTerminating } from '../../state/catalog/entries/linked-services.ts'
 import { withAffectedPeers } from '../../state/catalog/tables/peer-topics.ts'

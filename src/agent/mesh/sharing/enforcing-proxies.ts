@@ -4,7 +4,7 @@ import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { providersOf } from '../../../mesh/config/intention-entry.ts'
 import { hasConsumer } from '../../../mesh/routing/exported.ts'
 import type { ConcernedProxies } from '../../../wire/cluster/server-link.ts'
-import type { CommittedChange } from '../../state/lib/actor.ts'
+import type { CommittedChange } from '../../lib/actor.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import type { SharingView } from './sharing-view.ts'
 

@@ -7,7 +7,7 @@ import { isRevocation } from '../../../mesh/sharing/share-state.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import { entriesNaming } from '../../state/catalog/entries/group-references.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
-import type { CommittedChange } from '../../state/lib/actor.ts'
+import type { CommittedChange } from '../../lib/actor.ts'
 
 const kinds = new Set(['sameness-group', 'exported-services', 'service-intentions'])
 

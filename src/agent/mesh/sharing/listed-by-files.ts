@@ -10,7 +10,7 @@ import type { Difference } from '../../../mesh/sharing/differences.ts'
 import { grantsAccess } from '../../../mesh/sharing/shares.ts'
 import type { AppliedFiles } from '../../state/catalog/applied-files.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
-import { currentActor } from '../../state/lib/actor.ts'
+import { currentActor } from '../../lib/actor.ts'
 
 export interface ListedCall {
   kind: 'share' | 'import'

@@ -18,7 +18,7 @@ import {
 import type { ShareRequest } from '../../../wire/sharing/shares.ts'
 import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/config-entries.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
-import { refineActor } from '../../state/lib/actor.ts'
+import { refineActor } from '../../lib/actor.ts'
 import { commitAppShare } from './apps.ts'
 import { diffOf, replacesTerms } from './share-diff.ts'
 import { inheritanceNotes } from './share-notes.ts'

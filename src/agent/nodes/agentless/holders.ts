@@ -11,7 +11,7 @@ import { putRecord } from '../../state/catalog/commit.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { Holder } from '../../state/catalog/records.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 
 const deletionsAtOnce = 50
 const upkeepMs = 60_000

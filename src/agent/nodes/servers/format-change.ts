@@ -7,7 +7,7 @@ import { MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { isTooOld, previousRelease, tooOldText } from '../../../lib/version.ts'
 import type { SharedFormat } from '../../state/store/shared-format.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 import type { ServerRecord, ServerTable } from './server-table.ts'
 import type { Servers } from './servers.ts'
 

@@ -17,7 +17,7 @@ import { sidecarId } from '../../../mesh/names/service-name.ts'
 import type { LocalAgent } from '../../nodes/local/local-agent.ts'
 import { nameTaken } from '../../mesh/sharing/apps.ts'
 import type { SidecarsToken } from './sidecars-token.ts'
-import { PeriodicTask } from '../../state/lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 
 export interface ManagedServicesOptions {
   localAgent: LocalAgent

@@ -2,7 +2,7 @@
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import type { AccessControl } from '../../identity/acl/access-control.ts'
-import { actingAs, currentActor } from '../../state/lib/actor.ts'
+import { actingAs, currentActor } from '../../lib/actor.ts'
 
 type Identities = NonNullable<AclToken['serviceIdentities']>
 

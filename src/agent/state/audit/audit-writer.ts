@@ -17,7 +17,7 @@ import { batches } from '../store/batches.ts'
 import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 import type { StoreLayer } from '../store/store-layer.ts'
 import { storeLimits, type Compare, type Op, type Txn, type TxnResult } from '../store/store.ts'
-import { actingAs, currentActor, type Actor, type CommittedChange } from '../lib/actor.ts'
+import { actingAs, currentActor, type Actor, type CommittedChange } from '../../lib/actor.ts'
 import { redacted } from './redact.ts'
 import { subjects, type Stored, type Subject } from './subjects.ts'
 

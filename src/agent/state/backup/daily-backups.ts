@@ -10,7 +10,7 @@ import type { Logger } from '../../../lib/log.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { replaceSecretFile, syncFileState } from '../../../lib/host/replace-file.ts'
-import { PeriodicTask } from '../lib/periodic-task.ts'
+import { PeriodicTask } from '../../lib/periodic-task.ts'
 import type { Backup } from './backup.ts'
 
 const keptFiles = 7

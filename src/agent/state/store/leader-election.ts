@@ -9,7 +9,7 @@
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { sleepAware } from '../lib/sleep-aware-clock.ts'
+import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import { endLease } from './end-lease.ts'
 import { keepWatching } from './keep-watching.ts'
 import { StoreLayer } from './store-layer.ts'

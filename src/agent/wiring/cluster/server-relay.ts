@@ -5,13 +5,13 @@
 import { setMaxListeners } from 'node:events'
 import { request as sendRequest, type IncomingMessage } from 'node:http'
 import { hostPort } from '../../../lib/net/address.ts'
-import { ChangeSignal } from '../../state/lib/change-signal.ts'
+import { ChangeSignal } from '../../lib/change-signal.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import { messageOf, MeshError } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { serverApi } from '../../../wire/cluster/server-link.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
-import { forwarded, hasToken } from '../../apis/client/relay/relay.ts'
+import { forwarded, hasToken } from '../../client/relay/relay.ts'
 import {
   askedNodeHeader,
   fromHeader,

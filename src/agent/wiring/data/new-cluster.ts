@@ -7,7 +7,7 @@ import { abortAfter } from '../../../lib/time/abort.ts'
 import { hostPort } from '../../../lib/net/address.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { parseSpiffeId } from '../../../mesh/names/spiffe.ts'
-import { dial, type ServerAddress } from '../../apis/client/link/dial.ts'
+import { dial, type ServerAddress } from '../../client/link/dial.ts'
 import { peerLeaf } from '../../../lib/tls/peer-leaf.ts'
 
 /** The timeout is short, because servers that start together cannot answer each other yet. */

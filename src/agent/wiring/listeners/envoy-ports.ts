@@ -5,7 +5,7 @@
  */
 import type { Closing } from '../../../lib/closing.ts'
 import { messageOf } from '../../../lib/errors.ts'
-import type { AgentConfig } from '../../identity/config/load.ts'
+import type { AgentConfig } from '../../config/load.ts'
 import { startEnvoyPort } from '../../apis/grpc/envoy-port.ts'
 import { endCall, type ServeEnvoy } from '../../apis/grpc/port.ts'
 import { openCertificates, type HttpApi } from './http-api.ts'

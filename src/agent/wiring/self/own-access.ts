@@ -16,8 +16,8 @@ import { shellWord } from '../../../lib/text/shell-word.ts'
 import type { AclSettings } from '../../../mesh/acl/settings.ts'
 import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import type { AclTables } from '../../identity/acl/acl-tables.ts'
-import type { ListenerAuthority } from '../../apis/client/link/node-authority.ts'
-import type { AgentConfig } from '../../identity/config/load.ts'
+import type { ListenerAuthority } from '../../client/link/node-authority.ts'
+import type { AgentConfig } from '../../config/load.ts'
 
 const tokenFileName = 'management-token'
 

@@ -4,7 +4,7 @@ import type { Clock } from '../../../lib/clock.ts'
 import { version } from '../../../lib/version.ts'
 import type { Node } from '../../../mesh/catalog/node.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
-import type { AgentConfig } from '../../identity/config/load.ts'
+import type { AgentConfig } from '../../config/load.ts'
 import { consulVersion, type AgentFacts } from '../../apis/http/parts.ts'
 
 export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | undefined, clock: Clock): AgentFacts {

@@ -1,10 +1,10 @@
 /** Opens the agent's log: standard error, and also a file and syslog if they are configured. */
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import { createLogger, LogTap, logText, parseLogLine, type Logger } from '../../../lib/log.ts'
-import { LogFile } from '../../state/lib/log-file.ts'
+import { LogFile } from '../../lib/log-file.ts'
 import { LogOutput, type LogSink } from '../../../lib/output/log-output.ts'
-import { Syslog } from '../../state/lib/syslog.ts'
-import type { AgentConfig } from '../../identity/config/load.ts'
+import { Syslog } from '../../lib/syslog.ts'
+import type { AgentConfig } from '../../config/load.ts'
 
 export interface AgentLog {
   logger: Logger

@@ -14,7 +14,7 @@ import { scrapeServer } from '../../../lib/net/scrape-server.ts'
 import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../../mesh/config/metrics-settings.ts'
 import { nodeApi } from '../../../wire/cluster/node-link.ts'
-import type { ServerLink } from '../../apis/client/link/server-link.ts'
+import type { ServerLink } from '../../client/link/server-link.ts'
 import type { ProxyQueries } from '../../mesh/traffic/proxy-queries.ts'
 import type { ServerParts } from '../../apis/http/parts.ts'
 

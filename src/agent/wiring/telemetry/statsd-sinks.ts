@@ -3,7 +3,7 @@ import { splitHostPort } from '../../../lib/net/address.ts'
 import type { Closing } from '../../../lib/closing.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { StatsdSink } from '../../../lib/output/statsd.ts'
-import type { Telemetry } from '../../identity/config/telemetry-keys.ts'
+import type { Telemetry } from '../../config/telemetry-keys.ts'
 import type { LocalParts } from '../../apis/http/parts.ts'
 
 const everyMs = 10_000

@@ -2,7 +2,7 @@
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { isIPv4 } from 'node:net'
 import { relative } from 'node:path'
-import { namedFormat } from '../../../agent/identity/config/files.ts'
+import { namedFormat } from '../../../agent/config/files.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { ipv4Loopback } from '../../../lib/dial/loopback.ts'

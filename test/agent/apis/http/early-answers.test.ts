@@ -4,7 +4,7 @@ import { createServer } from 'node:http'
 import { connect, type AddressInfo } from 'node:net'
 import { text } from 'node:stream/consumers'
 import t from 'tap'
-import { Relay } from '../../../../src/agent/apis/client/relay/relay.ts'
+import { Relay } from '../../../../src/agent/client/relay/relay.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import { TestLink } from '../../../support/network/server-link.ts'
 

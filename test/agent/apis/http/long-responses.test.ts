@@ -4,7 +4,7 @@ import t, { type Test } from 'tap'
 import { putRecord } from '../../../../src/agent/state/catalog/commit.ts'
 import { EncodedJson, jsonChunks, LazyList } from '../../../../src/agent/apis/http/json-text.ts'
 import { batches } from '../../../../src/agent/state/store/batches.ts'
-import { SortedKeys } from '../../../../src/agent/state/lib/sorted-keys.ts'
+import { SortedKeys } from '../../../../src/agent/lib/sorted-keys.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import * as fc from '../../../support/fast-check.ts'
 

@@ -6,7 +6,7 @@ import t, { type Test } from 'tap'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import { call } from '../../../support/processes.ts'
 import { root, withTokens } from '../../../support/test-tokens.ts'
-import { accessScene, root as rootOfCluster } from '../../apis/client/access-scene.ts'
+import { accessScene, root as rootOfCluster } from '../../client/access-scene.ts'
 
 const rules = 'service_prefix "other" { policy = "write" }'
 type Request = [path: string, body?: unknown]

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import t, { type Test } from 'tap'
 import { dig, type Dug } from './client.ts'
 import { alphaQueries, deltaFlags, fillAlpha, fillDelta, startScene, type DnsScene } from './golden-catalog.ts'
-import { startClient } from '../../apis/client/dns-scene.ts'
+import { startClient } from '../../client/dns-scene.ts'
 import { startRecursor, type FakeRecursor } from './recursor.ts'
 
 interface Case extends Omit<Dug, 'rcode'> {

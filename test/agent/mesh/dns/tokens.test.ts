@@ -8,8 +8,8 @@ import { agentParts, type TestAgent } from '../../../support/scenes/agent-parts.
 import { dnsOptionsOf, dnsServerOf } from '../../../support/network/dns-server.ts'
 import { withTokens } from '../../../support/test-tokens.ts'
 import { eventually } from '../../../support/until.ts'
-import { accessScene, root } from '../../apis/client/access-scene.ts'
-import { startClient } from '../../apis/client/dns-scene.ts'
+import { accessScene, root } from '../../client/access-scene.ts'
+import { startClient } from '../../client/dns-scene.ts'
 import { askUdp, dig, digQuery } from './client.ts'
 import { decode } from 'dns-packet'
 

@@ -1,8 +1,8 @@
 /** A server's node port that admits agents, and agents that join through it, over real TLS connections on loopback. */
 import type { Test } from 'tap'
-import { Connection } from '../../../../src/agent/apis/client/link/connection.ts'
-import { IdentityFile, type Identity } from '../../../../src/agent/apis/client/link/identity.ts'
-import { join, type Applicant, type JoinConfig } from '../../../../src/agent/apis/client/link/joining.ts'
+import { Connection } from '../../../../src/agent/client/link/connection.ts'
+import { IdentityFile, type Identity } from '../../../../src/agent/client/link/identity.ts'
+import { join, type Applicant, type JoinConfig } from '../../../../src/agent/client/link/joining.ts'
 import { openResolver, type Resolver } from '../../../../src/agent/identity/acl/resolver.ts'
 import { Admission, type AdmissionOptions } from '../../../../src/agent/mesh/members/admission.ts'
 import { JoinTokens } from '../../../../src/agent/mesh/members/join-tokens.ts'

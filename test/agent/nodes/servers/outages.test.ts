@@ -8,7 +8,7 @@ import { ServerRecord } from '../../../../src/agent/nodes/servers/server-table.t
 import type { Servers } from '../../../../src/agent/nodes/servers/servers.ts'
 import { MeshError, messageOf } from '../../../../src/lib/errors.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
-import { TunnelAgent } from '../../../../src/agent/apis/client/relay/relay.ts'
+import { TunnelAgent } from '../../../../src/agent/client/relay/relay.ts'
 import { getEventListeners } from 'node:events'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { severalServers } from '../../../support/scenes/several-servers.ts'

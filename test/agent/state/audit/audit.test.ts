@@ -1,6 +1,6 @@
 // The audit log of one server: what is recorded and for whom, secrets, limits, partitions and restores.
 import t, { type Test } from 'tap'
-import { actingAs, currentActor } from '../../../../src/agent/state/lib/actor.ts'
+import { actingAs, currentActor } from '../../../../src/agent/lib/actor.ts'
 import { auditLimits } from '../../../../src/agent/state/audit/audit-writer.ts'
 import { putRecord } from '../../../../src/agent/state/catalog/commit.ts'
 import { keys } from '../../../../src/agent/state/catalog/keys.ts'

@@ -1,7 +1,7 @@
 // A change of shares or imports writes its history in the same transaction, and the history stops the steps of files.
 import t from 'tap'
 import { ConfigEntries } from '../../../../src/agent/state/catalog/entries/config-entries.ts'
-import { type Actor, actingAs } from '../../../../src/agent/state/lib/actor.ts'
+import { type Actor, actingAs } from '../../../../src/agent/lib/actor.ts'
 import { share } from '../../../../src/mesh/access/share.ts'
 import { expire, unshare } from '../../../../src/mesh/access/unshare.ts'
 import { emptyImports } from '../../../../src/mesh/config/imported-services.ts'

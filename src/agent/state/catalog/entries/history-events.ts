@@ -7,7 +7,7 @@ import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { type HistoryEvent, historyId, memberCaller } from '../../../../mesh/apply/history.ts'
 import { membersOf } from '../../../../mesh/sharing/share-members.ts'
 import { deniedIfExpired, grantsAccess } from '../../../../mesh/sharing/shares.ts'
-import type { Actor } from '../../lib/actor.ts'
+import type { Actor } from '../../../lib/actor.ts'
 import type { ChangeView, EntryChange } from './change-view.ts'
 
 /** Without `claimedFile`, a command or an expiry has caused the change. */

@@ -3,7 +3,7 @@
  * that the blocking-query index of a prefix never decreases. More than `maxDeletions` floors are merged into one, which applies to every
  * prefix.
  */
-import { SortedKeys } from '../../lib/sorted-keys.ts'
+import { SortedKeys } from '../../../lib/sorted-keys.ts'
 import { floorPrefix, floorValue, type Compare, type Op } from '../../store/store.ts'
 import type { Change, KvRecord } from '../records.ts'
 import type { Reading, Topics } from './topics.ts'

@@ -6,7 +6,7 @@
 import type { Clock } from '../../../../lib/clock.ts'
 import type { Logger } from '../../../../lib/log.ts'
 import { etcdApi } from '../../../../wire/grpc/etcd-api.ts'
-import { PeriodicTask } from '../../lib/periodic-task.ts'
+import { PeriodicTask } from '../../../lib/periodic-task.ts'
 import type { Connection } from './connection.ts'
 import { reasonOf, Refusal } from './errors.ts'
 import type { Feed } from './feed.ts'

@@ -4,7 +4,7 @@
  */
 import { status, type ServiceError } from '@grpc/grpc-js'
 import { MeshError, messageOf } from '../../../../lib/errors.ts'
-import { grpcReason } from '../../lib/grpc-reason.ts'
+import { grpcReason } from '../../../lib/grpc-reason.ts'
 
 /** A definite rejection by etcd: the call had no effect, and another member would reject it, too. */
 export class Refusal extends Error {

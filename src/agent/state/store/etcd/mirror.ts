@@ -4,7 +4,7 @@
  */
 import { compareUtf8 } from '../../../../lib/collections/order.ts'
 import type { Entry } from '../store.ts'
-import { SortedKeys } from '../../lib/sorted-keys.ts'
+import { SortedKeys } from '../../../lib/sorted-keys.ts'
 
 export interface MirroredEntry extends Entry {
   /** Id of the etcd lease; 0 for none. */

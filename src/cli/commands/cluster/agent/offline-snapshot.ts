@@ -1,5 +1,5 @@
 /** `isthmus agent --save-snapshot` and `--restore-snapshot`: back up or restore the data of a stopped server, and exit. */
-import type { ConfigSources } from '../../../../agent/identity/config/load.ts'
+import type { ConfigSources } from '../../../../agent/config/load.ts'
 import { restoreOffline, saveOffline } from '../../../../agent/offline-backup.ts'
 import { replaceFile } from '../../../../lib/host/replace-file.ts'
 import { readFile } from '../../../../lib/host/user-input.ts'

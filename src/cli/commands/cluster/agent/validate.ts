@@ -26,7 +26,7 @@ export function registerValidate(program: Command, context: CliContext): void {
 /** Returns the warnings, or throws if an agent could not start with these files. `advice` follows the error. */
 export async function validateConfig(files: string[], format?: ConfigFormat, advice = ''): Promise<string[]> {
   // The configuration loader is imported only here, so that other commands start faster.
-  const { judgeConfig } = await import('../../../../agent/identity/config/load.ts')
+  const { judgeConfig } = await import('../../../../agent/config/load.ts')
   try {
     const config = judgeConfig({ files, format })
     readWatches(config.watches)

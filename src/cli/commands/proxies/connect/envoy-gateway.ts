@@ -95,7 +95,7 @@ async function addressOf(given: string, flag: string): Promise<HostPort> {
 }
 
 async function filledIn(template: string, flag: string): Promise<string> {
-  const { expandAddressTemplate } = await import('../../../../agent/identity/config/address-template.ts')
+  const { expandAddressTemplate } = await import('../../../../agent/config/address-template.ts')
   const { hostAddresses, readHostNetwork } = await import('../../../../lib/net/host-network.ts')
   const text = expandAddressTemplate(template, flag, () => hostAddresses(readHostNetwork()))
   if (/^(?::\d+)?$/.test(text)) throw new UserError(`${flag} ${template}: this host has no such address`)

@@ -2,7 +2,7 @@
 import t from 'tap'
 import { Footprint } from '../../../../../src/agent/state/store/etcd/footprint.ts'
 import { Revisions } from '../../../../../src/agent/state/store/etcd/revisions.ts'
-import { SortedKeys } from '../../../../../src/agent/state/lib/sorted-keys.ts'
+import { SortedKeys } from '../../../../../src/agent/lib/sorted-keys.ts'
 import { compareUtf8 } from '../../../../../src/lib/collections/order.ts'
 import * as fc from '../../../../support/fast-check.ts'
 

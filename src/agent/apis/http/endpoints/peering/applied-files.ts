@@ -22,7 +22,7 @@ import {
 import { claimHeaders } from '../../../../../wire/views/audit.ts'
 import type { ShareResult } from '../../../../../wire/sharing/shares.ts'
 import { ownApi } from '../../../../operations/apply/own-api.ts'
-import { currentActor } from '../../../../state/lib/actor.ts'
+import { currentActor } from '../../../../lib/actor.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'
 import { openItems } from '../../../../mesh/sharing/open-items.ts'
 import { callerOf } from '../../../../mesh/sharing/share-request.ts'

@@ -18,7 +18,7 @@ import {
   type InviteResult,
 } from '../../../../../wire/sharing/invitation.ts'
 import { wanAddress } from '../../../../../mesh/catalog/service.ts'
-import { currentActor } from '../../../../state/lib/actor.ts'
+import { currentActor } from '../../../../lib/actor.ts'
 import { tokenNotes } from '../../../../mesh/peering/ways.ts'
 import { reportAccess } from '../../access/report.ts'
 import { badRequest } from '../../errors.ts'

@@ -172,6 +172,21 @@ const table: Row[] = [
     why: 'finds problems in the catalog and in the reports of proxies',
   },
   {
+    at: 'src/agent/operations/access',
+    src: [
+      ...everyMesh,
+      'src/wire',
+      'src/agent/state/catalog',
+      'src/agent/state/audit',
+      'src/agent/nodes/agentless',
+      'src/agent/identity',
+      'src/agent/mesh',
+      'src/agent/operations',
+    ],
+    packages: ['node:*'],
+    why: 'changes access, and reports the effect; knows no HTTP',
+  },
+  {
     at: 'src/agent/operations/notify',
     src: [...everyMesh, 'src/agent/state/store', 'src/agent/state/catalog', 'src/agent/nodes/servers', 'src/wire'],
     packages: ['node:*'],
@@ -200,6 +215,7 @@ const table: Row[] = [
       'src/agent/state/backup',
       'src/agent/state/kv',
       'src/agent/operations/observed',
+      'src/agent/operations/access',
     ],
     packages: ['node:*', 'find-my-way', 'zod', 'prom-client'],
     why: 'a server: does not know the other servers, nor the store',
@@ -417,7 +433,7 @@ const layers = {
   'src/agent/nodes': 'local servers agentless',
   'src/agent/identity': 'acl ca',
   'src/agent/mesh': 'dns peering members sharing snapshots traffic',
-  'src/agent/operations': 'apps diagnostics observed apply notify',
+  'src/agent/operations': 'apps diagnostics observed apply access notify',
   'src/agent/apis': 'tls grpc xds http',
   'src/agent/wiring': 'self telemetry data cluster partitions listeners .',
   'src/proxy':

@@ -21,6 +21,7 @@ export const UnshareRequest = z.object({
   peers: names,
   dryRun: z.boolean().optional(),
 })
+export type UnshareRequest = z.output<typeof UnshareRequest>
 
 /** The body of a PUT, with the terms of the share (`ShareTerms`). */
 export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({

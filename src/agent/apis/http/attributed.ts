@@ -10,7 +10,7 @@ import { claimedFileHeader, claimedLifetimeHeader, claimedUserHeader } from '../
 import type { Resolved } from '../../identity/acl/resolver.ts'
 import { actingAs } from '../../lib/actor.ts'
 import { operationOf } from '../../state/audit/operations.ts'
-import { reportAccess } from './access/report.ts'
+import { reportAccess } from '../../operations/access/report.ts'
 import { type Call, type RouteWith, type CommonCall, isAtServer } from './route.ts'
 import type { CommonParts } from './parts.ts'
 import type { Reply } from './reply.ts'

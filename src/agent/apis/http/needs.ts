@@ -5,7 +5,7 @@
 import { MeshError } from '../../../lib/errors.ts'
 import type { Access, Resource } from '../../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../../mesh/acl/permission.ts'
-import type { Caller } from './caller.ts'
+import type { Caller } from '../../identity/acl/caller.ts'
 import type { Call, RouteOptions } from './route.ts'
 import type { CommonParts } from './parts.ts'
 

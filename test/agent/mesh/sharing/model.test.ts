@@ -4,7 +4,7 @@
 import assert from 'node:assert/strict'
 import t from 'tap'
 import { keys } from '../../../../src/agent/state/catalog/keys.ts'
-import { accessRules } from '../../../../src/agent/apis/http/access/rules.ts'
+import { accessRules } from '../../../../src/agent/operations/access/rules.ts'
 import { accessDeciding, effectsOfChanges, effectsOfRestore, type Effects } from '../../../../src/agent/mesh/sharing/effects.ts'
 import { withGroupsExpanded } from '../../../../src/agent/mesh/sharing/group-changes.ts'
 import { importRows } from '../../../../src/agent/mesh/sharing/import-rows.ts'

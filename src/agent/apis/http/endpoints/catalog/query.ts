@@ -2,7 +2,7 @@
 import type { Authorizer } from '../../../../../mesh/acl/authorizer.ts'
 import type { Permission } from '../../../../../mesh/acl/permission.ts'
 import { mayReadInstance } from '../../../../state/catalog/tables/visible-tables.ts'
-import type { Caller } from '../../caller.ts'
+import type { Caller } from '../../../../identity/acl/caller.ts'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { encode } from '../../../../../lib/shape.ts'
 import { PreparedQuery } from '../../../../../mesh/catalog/prepared-query.ts'

@@ -3,7 +3,7 @@ import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { changedGuardedSetting, unapprovedPaths } from '../../../../../mesh/acl/defaults-permissions.ts'
 import { mayReadEntry, readPermissions, writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
 import type { Permission } from '../../../../../mesh/acl/permission.ts'
-import type { Caller } from '../../caller.ts'
+import type { Caller } from '../../../../identity/acl/caller.ts'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../../../../lib/errors.ts'
 import {

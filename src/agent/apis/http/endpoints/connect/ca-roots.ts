@@ -12,7 +12,7 @@ import {
 } from '../../../../../wire/cluster/ca-api.ts'
 import { renewalWarning } from '../../../../identity/ca/issuer.ts'
 import { isDialer } from '../../../../mesh/peering/peer-streams.ts'
-import { absentParties, reportRoots, partitionsOf } from '../../access/roots.ts'
+import { absentParties, reportRoots, partitionsOf } from '../../../../operations/access/roots.ts'
 import { permission, permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'

@@ -3,7 +3,7 @@
  * compare-and-set on the entry.
  */
 import type { Permission } from '../../../../../mesh/acl/permission.ts'
-import type { Caller } from '../../caller.ts'
+import type { Caller } from '../../../../identity/acl/caller.ts'
 import { randomUUID } from 'node:crypto'
 import { shellWord } from '../../../../../lib/text/shell-word.ts'
 import { MeshError } from '../../../../../lib/errors.ts'

@@ -7,7 +7,7 @@ import { isSameName } from '../../../../../mesh/names/service-name.ts'
 import type { NodeService } from '../../../../../mesh/catalog/service.ts'
 import type { Operation, Outcome } from '../../../../state/kv/transactions.ts'
 import type { Tables } from '../../../../state/catalog/tables/tables.ts'
-import type { Caller } from '../../caller.ts'
+import type { Caller } from '../../../../identity/acl/caller.ts'
 import { catalogServicePermissions, checkPermissions, deregisterPermissions, writeNode } from '../catalog/registration-permissions.ts'
 
 /** Reads whose results are filtered by permissions. */

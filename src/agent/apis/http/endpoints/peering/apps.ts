@@ -23,14 +23,14 @@ import { amqpNotes } from '../../../../mesh/sharing/local-partners.ts'
 import { forgetApp, presentApp, sharedAs, otherHosts } from '../../../../mesh/sharing/apps.ts'
 import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
 import { appOf } from '../../../../mesh/snapshots/sidecar.ts'
-import { sharingSource } from '../../access/sharing.ts'
+import { sharingSource } from '../../../../operations/access/sharing-source.ts'
 import { askedNode } from '../../asked-agent.ts'
 import { blockedWith, clusterStep, refuseEnvoy, demandRegistration, demandConnectedSidecar } from '../../cluster-step.ts'
 import { handlerDemands, permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Route, route, type LocalCall } from '../../route.ts'
-import { putShare } from './shares.ts'
+import { share } from '../../../../operations/access/shares.ts'
 
 const texts = { prefix: 'Request decode failed' }
 
@@ -47,7 +47,7 @@ const shareStep = clusterStep(
     if (older.length > 0)
       throw new MeshError('conflict', `The servers ${older.join(', ')} would let partners choose the app's site; update them first.`)
     const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
-    const { result, changes } = await putShare(call, { ...request, services: [service], hosted: { node, app } })
+    const { result, changes } = await share(call, { ...request, services: [service], hosted: { node, app } })
     const changed = new EntrySet(changes.map(each => each.after)).get('service-defaults', service)
     const defaults = changed ?? tables.configEntry('service-defaults', service).value!
     const proxy = withChange(before ?? ProxyConfig.parse({}), { app })

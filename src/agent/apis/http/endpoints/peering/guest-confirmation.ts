@@ -10,10 +10,10 @@ import { proxyKey } from '../../../../../wire/proxies/traffic-report.ts'
 import { type Unconfirmed, confirmChange } from '../../../../mesh/traffic/confirm-change.ts'
 import { confirmationLimits } from '../../../../mesh/traffic/confirmations.ts'
 import { certificateFileReports } from '../../../../operations/diagnostics/guest-problems.ts'
-import { reportOf } from '../../access/report.ts'
+import { reportOf } from '../../../../operations/access/report.ts'
 import { json } from '../../reply.ts'
 import type { Call } from '../../route.ts'
-import { viewerOf, partsOf } from '../../access/sharing.ts'
+import { viewerOf, partsOf } from '../../../../operations/access/sharing-source.ts'
 
 const pollMs = 250
 /** Time for a gateway to read the files again and report the result. Until then, a problem may be one that the operator has just fixed. */

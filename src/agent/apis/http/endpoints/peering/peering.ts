@@ -9,7 +9,7 @@ import { PeeringTokenRequest, EstablishRequest } from '../../../../../wire/api/p
 import { dialledAddresses } from '../../../../mesh/peering/redeem-token.ts'
 import { tokenNotes } from '../../../../mesh/peering/ways.ts'
 import { establishWarnings } from '../../../../mesh/sharing/establish-warnings.ts'
-import { sharingSource, viewerOf } from '../../access/sharing.ts'
+import { sharingSource, viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { empty, json, metaHeaders, noteHeader, type RawReply } from '../../reply.ts'

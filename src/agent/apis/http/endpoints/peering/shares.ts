@@ -1,148 +1,17 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
-import { addWarnings, advised, isthmus } from '../../../../../lib/text/advice.ts'
-import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
-import { diffed, differences } from '../../../../../mesh/sharing/differences.ts'
-import { entryNotes } from '../../../../../mesh/validation/entry-notes.ts'
-import { defaultHost } from '../../../../../mesh/match/host-rewrite.ts'
-import { managedSidecars } from '../../../../state/catalog/pending-changes.ts'
-import { withChangedPeers } from '../../../../../mesh/config/changed-peers.ts'
-import { resumeAdvice, suspensionText, type Suspension } from '../../../../../mesh/sharing/suspension.ts'
-import { nameKey } from '../../../../../mesh/names/service-name.ts'
-import { ShareRequest, sharesPath, UnshareRequest, type ShareResult } from '../../../../../wire/sharing/shares.ts'
-import { refineActor } from '../../../../lib/actor.ts'
-import type { ShareChange } from '../../../../state/catalog/entries/config-entries.ts'
-import { appRows } from '../../../../mesh/sharing/apps.ts'
-import { reportAccess } from '../../access/report.ts'
-import { badRequest } from '../../errors.ts'
+import { ShareRequest, sharesPath, UnshareRequest } from '../../../../../wire/sharing/shares.ts'
+import { resumeResources, share, unshare } from '../../../../operations/access/shares.ts'
+import { listShares } from '../../../../operations/access/sharing-source.ts'
 import { permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
-import { guestUrl } from '../../../../state/catalog/guest-urls.ts'
-import { shareNotes } from '../../../../mesh/sharing/share-notes.ts'
-import { callerOf, distinct } from '../../../../mesh/sharing/share-request.ts'
-import { listShares, sourceWithProxies, forgedPartnerNotes, permitOf, sharingParts, sharingSource, viewerOf } from '../../access/sharing.ts'
-import { type Share, shareServices } from '../../../../mesh/sharing/share.ts'
-import { stillPassing, unshareServices } from '../../../../mesh/sharing/unshare.ts'
-import { suspensionStatement } from '../../../../mesh/sharing/share-diff.ts'
-import { sharingView, storedEntries } from '../../../../mesh/sharing/sharing-view.ts'
-import { EntrySet } from '../../../../../mesh/validation/entry-set.ts'
-import { droppedFieldNotes } from '../../../../../mesh/validation/dropped-fields.ts'
 
-const resumeWarning =
-  'all resources for this peer then apply, also those that were added since; list them with: kubectl get shares,serviceintentions,exportedservices -A'
 const texts = { prefix: 'Request decode failed' }
 
 async function put(call: Call) {
   const { resume, ...request } = decodeBody(call.body, ShareRequest, texts)
-  return resume.length > 0 ? resumeResources(call, resume, request) : json((await putShare(call, request)).result)
-}
-
-/** Runs the operation, and adds the warnings and the access report, which depend on the client's token and on the connected proxies. */
-export async function putShare(call: Call, request: Share): Promise<{ result: ShareResult; changes: ShareChange[] }> {
-  const { dryRun, hosted } = request
-  // Only an app of `share --app` needs a stored choice to get its caller's Host.
-  const hasApp = () => hosted || request.services.some(each => managedSidecars(each, call.unfiltered).length > 0)
-  const hostHeader = request.hostHeader === '' && !hasApp() ? defaultHost : request.hostHeader
-  const shared = await shareServices({ ...request, hostHeader }, sharingParts(call), permitOf(call))
-  const { services, callers, changes } = shared
-  const result: ShareResult = {
-    ...diffed(shared.differences),
-    Warnings: entryWarnings(call, changes),
-    ...(shared.replacesTerms && { ReplacesTerms: true }),
-  }
-  // After a dry run, the warnings must be about the entries as they would be.
-  const stored = storedEntries(call.unfiltered)
-  const written = new EntrySet(
-    [...changes.map(each => each.after), ...call.unfiltered.configEntries('sameness-group').value],
-    call.partition,
-  )
-  const view = sharingView(
-    await sourceWithProxies(call, services),
-    (kind, name) => (dryRun && written.get(kind, name)) || stored(kind, name),
-  )
-  addWarnings(result, ...shared.notes, ...shareNotes(shared, view, call.agent.tables))
-  result.Warnings.push(...(await forgedPartnerNotes(call, services)))
-  for (const suspension of call.unfiltered.suspensions().value)
-    if (callers.some(each => each.peer === suspension.peer))
-      addWarnings(
-        result,
-        advised`this share has only the terms of this command: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`,
-      )
-  const URLs = distinct(callers.map(each => each.peer)).flatMap(peer =>
-    services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
-  )
-  const Access = await reportAccess(call, hosted && !dryRun ? { services } : undefined)
-  if (Access?.Notes) Access.Notes = Access.Notes.filter(({ Text }) => !result.Warnings.includes(Text))
-  return { result: { ...result, ...(URLs.length > 0 && { URLs }), Access }, changes }
-}
-
-async function resumeResources(
-  call: Call,
-  given: string[],
-  request: { services: string[]; callers: string[]; dryRun?: boolean | undefined },
-) {
-  if (request.services.length + request.callers.length > 0)
-    throw badRequest('resume applies to all services and callers of the peer: name none')
-  const suspensions = given.map(peer => {
-    const found = call.unfiltered.suspensions().value.find(each => each.peer === nameKey(peer))
-    if (!found)
-      throw badRequest(advised`the resources that share with ${peer} are not suspended; "${isthmus`share`}" lists the suspensions`)
-    return found
-  })
-  demandIntentions(call, suspensions)
-  refineActor({ operation: 'share resume' })
-  if (!request.dryRun) for (const each of suspensions) await call.agent.configEntries.resume(each)
-  return json({ ...diffed(differences(suspensions.map(suspensionStatement), [])), Warnings: [resumeWarning] } satisfies ShareResult)
-}
-
-function demandIntentions({ caller }: Call, suspensions: readonly Suspension[]): void {
-  const names = suspensions.flatMap(each => each.services ?? '*')
-  caller.demandAll(names.flatMap(name => writePermissions({ kind: 'service-intentions', name })))
-}
-
-async function remove(call: Call) {
-  const { services, callers, peers, dryRun } = decodeBody(call.body, UnshareRequest, texts)
-  const request = {
-    services,
-    callers: [...callers.map(callerOf), ...peers.map(peer => ({ name: '', peer: nameKey(peer) }))],
-    isDryRun: dryRun,
-  }
-  if (services.length + request.callers.length === 0) throw badRequest('name a service, a caller or a peer')
-  const apps = () => appRows(sharingView(sharingSource(call)), viewerOf(call))
-  const sharedApps = new Set(apps().flatMap(each => (each.IsShared ? each.Name : [])))
-  const revoked = await unshareServices(request, sharingParts(call), permitOf(call))
-  const { suspensions } = revoked
-  const result: ShareResult = {
-    ...diffed(revoked.differences),
-    Warnings: [...entryWarnings(call, revoked.changes), ...revoked.notes],
-    Unmatched: revoked.unmatched,
-  }
-  if (!dryRun) addWarnings(result, ...suspensions.map(each => advised`${suspensionText(each)}; ${resumeAdvice(each)}`))
-  if (dryRun) return json(result)
-  const unshared = apps().filter(each => !each.IsShared && (sharedApps.has(each.Name) || services.includes(each.Name)))
-  if (unshared.length > 0) result.UnsharedApps = unshared.map(({ Name, Node }) => ({ Name, Node }))
-  // Report access even if nothing changed: the operator may have mistyped a name, or be repeating a revocation that was not confirmed.
-  const concerned = result.Diff.length === 0 && { concerned: { services: services.length > 0 ? services : ['*'], meshGateways: true } }
-  const Access = (await reportAccess(call, { ...concerned, peers: request.callers.map(each => each.peer) }))!
-  const passing = stillPassing(request, sharingView(await sourceWithProxies(call, services.length > 0 ? services : undefined)))
-  if (passing.length === 0) return json({ ...result, Access })
-  const Notes = Access.Notes?.filter(note => !passing.some(each => each.Text === note.Text))
-  return json({ ...result, IsStillOpen: true, Access: { ...Access, Notes, IsEnforced: false, Open: [...passing, ...Access.Open] } })
-}
-
-function entryWarnings(call: Call, changes: readonly ShareChange[]): string[] {
-  // Warn only of Envoys that may exist now. `isthmus top` reports an Envoy that connects later.
-  const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
-  const changed = changes.map(({ before, after }) => withChangedPeers(before, after)[1])
-  // An entry is deleted with its last source, so a later share would lack its JWT requirement.
-  const dropped = changes.flatMap(({ before, after }) =>
-    after.kind === 'service-intentions' && after.sources.length === 0 ? droppedFieldNotes(before, undefined) : [],
-  )
-  return [
-    ...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys })))),
-    ...new Set(dropped),
-  ]
+  return json(resume.length > 0 ? await resumeResources(call, { resume, ...request }) : (await share(call, request)).result)
 }
 
 export const shareRoutes: Route[] = [
@@ -164,6 +33,6 @@ export const shareRoutes: Route[] = [
     needs: permission('mesh', 'write'),
     body: UnshareRequest,
     what: 'revokes shares, atomically unless their entries exceed 960 KiB; also needs intentions:write',
-    handler: remove,
+    handler: async call => json(await unshare(call, decodeBody(call.body, UnshareRequest, texts))),
   }),
 ]

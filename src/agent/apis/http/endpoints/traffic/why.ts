@@ -32,7 +32,7 @@ import { storedImportsOf } from '../../../../state/catalog/tables/stored-imports
 import type { Tables } from '../../../../state/catalog/tables/tables.ts'
 import { proxyKey } from '../../../../../wire/proxies/traffic-report.ts'
 import { mayEnter } from '../../partition-choice.ts'
-import { sourceWithProxies, partsOf } from '../../access/sharing.ts'
+import { sourceWithProxies, partsOf } from '../../../../operations/access/sharing-source.ts'
 import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
 
 const limits = { headers: 64, pathLength: 8192 } as const

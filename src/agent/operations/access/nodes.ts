@@ -1,16 +1,16 @@
 /** Reports the access that remains after a node is removed from the cluster: its proxies may still run, and its tokens stay valid. */
-import { adviceFields, advise, advised, isthmus } from '../../../../lib/text/advice.ts'
-import { isSameName } from '../../../../mesh/names/service-name.ts'
-import { proxyStreams, withoutStream } from '../../../mesh/traffic/confirm-change.ts'
-import { proxyNames } from '../../../mesh/traffic/registered-proxies.ts'
-import type { Call } from '../route.ts'
+import { adviceFields, advise, advised, isthmus } from '../../../lib/text/advice.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
+import { proxyStreams, withoutStream } from '../../mesh/traffic/confirm-change.ts'
+import { proxyNames } from '../../mesh/traffic/registered-proxies.ts'
+import type { AccessRequest } from './request.ts'
 import { agentlessNodes, certificateAccess } from './credentials.ts'
 import { accessRules } from './rules.ts'
-import { partsOf, viewerOf } from './sharing.ts'
-import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
+import { partsOf, viewerOf } from './sharing-source.ts'
+import type { OpenAccess } from '../../../mesh/access/open-access.ts'
 
 /** The services whose certificates the proxies of a node have. Call it before the node is removed. */
-export async function servicesOn({ unfiltered, agent }: Call, node: string): Promise<string[]> {
+export async function servicesOn({ unfiltered, agent }: AccessRequest, node: string): Promise<string[]> {
   const registered = (unfiltered.nodeServices(node).value?.services ?? []).filter(each => each.kind).map(each => proxyNames(node, each))
   const left = (await agent.traffic.left()).filter(each => isSameName(each.node, node))
   return [
@@ -21,7 +21,7 @@ export async function servicesOn({ unfiltered, agent }: Call, node: string): Pro
 }
 
 /** Call this before `force-leave`, and call the returned function afterwards to get the access that remains. */
-export async function accessAfterLeave(call: Call, nameOrId: string): Promise<() => Promise<OpenAccess[]>> {
+export async function accessAfterLeave(call: AccessRequest, nameOrId: string): Promise<() => Promise<OpenAccess[]>> {
   const { agent, unfiltered } = call
   const member = () => agent.roster.list().find(each => isSameName(each.name, nameOrId) || each.id === nameOrId.toLowerCase())
   const node = member()?.name ?? nameOrId
@@ -53,7 +53,7 @@ export async function accessAfterLeave(call: Call, nameOrId: string): Promise<()
 }
 
 /** Forgets the proxies of a node that are not connected, on the operator's word that they are gone. Returns false if there are none. */
-export async function dismissHolders(call: Call, node: string): Promise<boolean> {
+export async function dismissHolders(call: AccessRequest, node: string): Promise<boolean> {
   const holders = [...call.unfiltered.holders.values()].filter(each => isSameName(each.node, node))
   if (holders.length === 0) return false
   const services = holders.map(each => each.service)

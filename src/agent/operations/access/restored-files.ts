@@ -2,16 +2,16 @@
  * Lists what the files of this host will open after a restore, beyond what the backup allows. An emptied host has no history of the
  * revocations after the backup, so only the operator can know them.
  */
-import { type AdviceText, commandsIn, isthmus, plainText, withCommands } from '../../../../lib/text/advice.ts'
-import { visible } from '../../../../lib/text/escaped-text.ts'
-import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import { isSameName } from '../../../../mesh/names/service-name.ts'
-import { Applied, type AppliedEntry } from '../../../../mesh/apply/applied-files.ts'
-import { type OpenItems, storedImport } from '../../../../mesh/apply/open-items.ts'
-import type { AppliedFiles } from '../../../state/catalog/applied-files.ts'
-import type { Tables } from '../../../state/catalog/tables/tables.ts'
-import { openItems } from '../../../mesh/sharing/open-items.ts'
-import type { Step } from '../../../operations/apply/steps.ts'
+import { type AdviceText, commandsIn, isthmus, plainText, withCommands } from '../../../lib/text/advice.ts'
+import { visible } from '../../../lib/text/escaped-text.ts'
+import { hostService } from '../../../mesh/catalog/single-host.ts'
+import { isSameName } from '../../../mesh/names/service-name.ts'
+import { Applied, type AppliedEntry } from '../../../mesh/apply/applied-files.ts'
+import { type OpenItems, storedImport } from '../../../mesh/apply/open-items.ts'
+import type { AppliedFiles } from '../../state/catalog/applied-files.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { openItems } from '../../mesh/sharing/open-items.ts'
+import type { Step } from '../apply/steps.ts'
 
 interface Cluster {
   tables: Tables
@@ -34,10 +34,7 @@ export async function watchFiles({ tables, appliedFiles, config }: Cluster): Pro
     )
     const path = before.records.find(isOwn)?.applied.file || own?.applied.file
     if (!path) return notes
-    const [{ readListing }, { plan }] = await Promise.all([
-      import('../../../operations/apply/read-files.ts'),
-      import('../../../operations/apply/plan.ts'),
-    ])
+    const [{ readListing }, { plan }] = await Promise.all([import('../apply/read-files.ts'), import('../apply/plan.ts')])
     const listing = await readListing(path)
     if (listing.error !== undefined)
       return [

@@ -1,26 +1,26 @@
 /**
  * Builds the access report of a request: which proxies have applied its changes, what partners gain and lose, and which access stays open.
- * The audit writer collects the committed changes for every route (attributed.ts), so a new endpoint that changes config entries, peerings
+ * The audit writer collects the committed changes for every route (apis/http/attributed.ts), so a new endpoint that changes config entries, peerings
  * or tokens gets a report without any code of its own.
  */
-import { advise } from '../../../../lib/text/advice.ts'
-import { listed } from '../../../../lib/text/listed.ts'
-import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
-import type { AclToken } from '../../../../mesh/acl/records.ts'
-import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
-import type { ExportedServices } from '../../../../mesh/config/config-entry.ts'
-import { envoyRevocationNote } from '../../../../mesh/config/envoy-limits.ts'
-import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
-import type { ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
-import { partitionOf } from '../../../../mesh/names/partition-name.ts'
-import { namesExportedTo, isExportedToPeer } from '../../../../mesh/routing/exported.ts'
-import type { StoredPeering } from '../../../../mesh/peering/peering.ts'
-import { shortened, type AccessReport } from '../../../../wire/sharing/access-report.ts'
-import { currentActor, type CommittedChange } from '../../../lib/actor.ts'
-import type { JoinToken } from '../../../mesh/members/join-tokens.ts'
-import type { Unconfirmed } from '../../../mesh/traffic/confirm-change.ts'
-import { confirmRestriction } from '../../../mesh/traffic/open-restrictions.ts'
-import type { Call } from '../route.ts'
+import { advise } from '../../../lib/text/advice.ts'
+import { listed } from '../../../lib/text/listed.ts'
+import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import type { AclToken } from '../../../mesh/acl/records.ts'
+import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
+import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
+import { envoyRevocationNote } from '../../../mesh/config/envoy-limits.ts'
+import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
+import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
+import { partitionOf } from '../../../mesh/names/partition-name.ts'
+import { namesExportedTo, isExportedToPeer } from '../../../mesh/routing/exported.ts'
+import type { StoredPeering } from '../../../mesh/peering/peering.ts'
+import { shortened, type AccessReport } from '../../../wire/sharing/access-report.ts'
+import { currentActor, type CommittedChange } from '../../lib/actor.ts'
+import type { JoinToken } from '../../mesh/members/join-tokens.ts'
+import type { Unconfirmed } from '../../mesh/traffic/confirm-change.ts'
+import { confirmRestriction } from '../../mesh/traffic/open-restrictions.ts'
+import type { AccessRequest } from './request.ts'
 import { joinTokenAccess, tokenAccess, unreachedAgents } from './credentials.ts'
 import { ImportChange } from './imports.ts'
 import { accessRules, exportsOf } from './rules.ts'
@@ -34,14 +34,14 @@ import {
   rulesOf,
   type AccessRules,
   type OpenAccess,
-} from '../../../../mesh/access/open-access.ts'
-import { originKey } from '../../../../mesh/authorization/effective-access.ts'
-import { namesLeadingTo } from '../../../state/catalog/entries/chains.ts'
-import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing.ts'
-import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../mesh/sharing/effects.ts'
-import { hasProxies, proxiesOfName, proxiesOfSettings, unionOf, type Concerned } from '../../../mesh/sharing/enforcing-proxies.ts'
-import { sharingView } from '../../../mesh/sharing/sharing-view.ts'
-import { withGroupsExpanded } from '../../../mesh/sharing/group-changes.ts'
+} from '../../../mesh/access/open-access.ts'
+import { originKey } from '../../../mesh/authorization/effective-access.ts'
+import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
+import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing-source.ts'
+import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../mesh/sharing/effects.ts'
+import { hasProxies, proxiesOfName, proxiesOfSettings, unionOf, type Concerned } from '../../mesh/sharing/enforcing-proxies.ts'
+import { sharingView } from '../../mesh/sharing/sharing-view.ts'
+import { withGroupsExpanded } from '../../mesh/sharing/group-changes.ts'
 
 /** Maximum length of a report in a response body. */
 const maxLength = 32 * 1024
@@ -58,7 +58,7 @@ export interface Known {
 }
 
 /** Reports on the changes that this request has committed since the previous call. Returns undefined if they do not affect access. */
-export async function reportAccess(call: Call, known?: Known): Promise<AccessReport | undefined> {
+export async function reportAccess(call: AccessRequest, known?: Known): Promise<AccessReport | undefined> {
   const committed =
     currentActor()
       ?.changes?.splice(0)

@@ -13,9 +13,9 @@ import {
 import { isGranted, missingPermissions, refusalOf, type Permission } from '../../../mesh/acl/permission.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { AclMode } from '../../../mesh/acl/settings.ts'
-import { aclModeTopic } from '../../identity/acl/acl-tables.ts'
-import type { Asking } from '../../identity/acl/denials.ts'
-import { unrestricted, type Resolved, type Resolver } from '../../identity/acl/resolver.ts'
+import { aclModeTopic } from './acl-tables.ts'
+import type { Asking } from './denials.ts'
+import { unrestricted, type Resolved, type Resolver } from './resolver.ts'
 import { maxNamed, type Viewer } from '../../state/catalog/tables/visible-tables.ts'
 
 /** Stands in for a token that does not exist, in the ACL mode `report`, which records denials without enforcing them. */

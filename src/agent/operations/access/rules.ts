@@ -1,18 +1,18 @@
 /** Reads the intentions and exports of a partition as input for access reports. */
-import type { Authorizer } from '../../../../mesh/acl/authorizer.ts'
-import type { ExportedServices } from '../../../../mesh/config/config-entry.ts'
-import { isExportedToPeer, partitionConsumersIn } from '../../../../mesh/routing/exported.ts'
-import { namesLeadingTo } from '../../../state/catalog/entries/chains.ts'
-import { observedServices } from '../../../state/catalog/observed-services.ts'
-import type { Tables } from '../../../state/catalog/tables/tables.ts'
-import { isLocal, type AccessRules } from '../../../../mesh/access/open-access.ts'
-import type { Origin } from '../../../../mesh/authorization/effective-access.ts'
-import { storedEntries } from '../../../mesh/sharing/sharing-view.ts'
-import { PartnerAccess, routedEntries } from '../../../../mesh/access/partner-access.ts'
-import type { CommonParts } from '../parts.ts'
+import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import type { ExportedServices } from '../../../mesh/config/config-entry.ts'
+import { isExportedToPeer, partitionConsumersIn } from '../../../mesh/routing/exported.ts'
+import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
+import { observedServices } from '../../state/catalog/observed-services.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { isLocal, type AccessRules } from '../../../mesh/access/open-access.ts'
+import type { Origin } from '../../../mesh/authorization/effective-access.ts'
+import { storedEntries } from '../../mesh/sharing/sharing-view.ts'
+import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
+import type { AccessParts } from './request.ts'
 
 /** The result has only the intentions that `by` may read. A service counts as exported if an exported service routes to it. */
-export function accessRules(tables: Tables, { acl, config }: Pick<CommonParts, 'acl' | 'config'>, by: Authorizer): AccessRules {
+export function accessRules(tables: Tables, { acl, config }: Pick<AccessParts, 'acl' | 'config'>, by: Authorizer): AccessRules {
   const exports = tables.configEntry('exported-services', tables.partitionName).value
   const mayRead = (name: string) => by.allows('intention', 'read', name)
   const entries = routedEntries(storedEntries(tables), { partition: tables.partitionName, datacenter: config.datacenter })

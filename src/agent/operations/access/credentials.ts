@@ -2,22 +2,21 @@
  * Reports the access that remains after a token, a join token or a node is removed: only `evict` revokes certificates, and the tokens and
  * nodes that a join token has admitted outlive it.
  */
-import { adviceFields, advise, advised, commandsIn, isthmus, plainText } from '../../../../lib/text/advice.ts'
-import { compileRules } from '../../../../mesh/acl/compile-rules.ts'
-import type { AclToken, Grants } from '../../../../mesh/acl/records.ts'
-import { parseRules } from '../../../../mesh/acl/rules.ts'
-import { templateRules } from '../../../../mesh/acl/templates.ts'
-import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
-import { accessorOfNode } from '../../../nodes/agentless/lost-proxies.ts'
-import { isProxyNode, livenessId } from '../../../state/catalog/liveness-check.ts'
-import type { JoinToken } from '../../../mesh/members/join-tokens.ts'
-import type { Unconfirmed } from '../../../mesh/traffic/confirm-change.ts'
-import { aclOf } from '../endpoints/acl/acl-access.ts'
-import type { Call } from '../route.ts'
-import { accessOf, type AccessRules, type OpenAccess } from '../../../../mesh/access/open-access.ts'
-import { listed } from '../../../../lib/text/listed.ts'
-import type { ProxyStream } from '../../../../wire/cluster/server-link.ts'
-import { isXdsClient } from '../../../../wire/snapshots/proxy-capabilities.ts'
+import { adviceFields, advise, advised, commandsIn, isthmus, plainText } from '../../../lib/text/advice.ts'
+import { compileRules } from '../../../mesh/acl/compile-rules.ts'
+import type { AclToken, Grants } from '../../../mesh/acl/records.ts'
+import { parseRules } from '../../../mesh/acl/rules.ts'
+import { templateRules } from '../../../mesh/acl/templates.ts'
+import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { accessorOfNode } from '../../nodes/agentless/lost-proxies.ts'
+import { isProxyNode, livenessId } from '../../state/catalog/liveness-check.ts'
+import type { JoinToken } from '../../mesh/members/join-tokens.ts'
+import type { Unconfirmed } from '../../mesh/traffic/confirm-change.ts'
+import type { AccessRequest } from './request.ts'
+import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/access/open-access.ts'
+import { listed } from '../../../lib/text/listed.ts'
+import type { ProxyStream } from '../../../wire/cluster/server-link.ts'
+import { isXdsClient } from '../../../wire/snapshots/proxy-capabilities.ts'
 
 const timeText = (ms: number) => new Date(ms).toISOString().replace(/\.\d+/, '')
 
@@ -27,14 +26,14 @@ export function identitiesOf({ serviceIdentities = [], templatedPolicies = [] }:
 }
 
 /** Lists the nodes of agentless proxies, lost ones included, each with the accessor ID of its token. */
-export async function agentlessNodes({ unfiltered, agent }: Call): Promise<{ node: string; accessorId: string }[]> {
+export async function agentlessNodes({ unfiltered, agent }: AccessRequest): Promise<{ node: string; accessorId: string }[]> {
   const present = unfiltered.nodes().value.map(({ node }) => ({ node, accessorId: accessorOfNode(unfiltered.checkOf(node, livenessId)) }))
   return [...present.filter(each => each.accessorId !== ''), ...(await agent.lostProxies.list())]
 }
 
 /** Reports the access that certificates of `services` keep until they expire. `holder` is the subject of the report's sentence. */
 export async function certificateAccess(
-  { agent }: Call,
+  { agent }: AccessRequest,
   holder: string,
   services: readonly string[],
   rules: AccessRules,
@@ -55,7 +54,7 @@ export async function certificateAccess(
 
 /** Reports where the revoked certificates of `services` still work. `streams` are those of the remaining proxies. */
 export async function revokedAccess(
-  call: Call,
+  call: AccessRequest,
   services: readonly string[],
   streams: readonly ProxyStream[],
   rules: AccessRules,
@@ -73,7 +72,7 @@ export async function revokedAccess(
 
 /** Reports the access that remains after tokens are changed or deleted. `after` is undefined for a deleted token. */
 export async function tokenAccess(
-  call: Call,
+  call: AccessRequest,
   tokens: readonly { before: AclToken; after: AclToken | undefined }[],
   rules: AccessRules,
 ): Promise<OpenAccess[]> {
@@ -123,8 +122,8 @@ export async function tokenAccess(
 }
 
 /** Whether the token's policies or roles let it request certificates beyond its own service identities. */
-function mayGetOtherCertificates(call: Call, token: AclToken): boolean {
-  const { policies } = aclOf(call)
+function mayGetOtherCertificates(call: AccessRequest, token: AclToken): boolean {
+  const { policies } = call.agent.acl
   const roles = (token.roles ?? []).flatMap(({ id }) => policies.role(id).value ?? [])
   const texts = [token, ...roles].flatMap(each => [
     ...(each.policies ?? []).map(({ id }) => policies.policy(id).value?.rules ?? ''),
@@ -138,7 +137,7 @@ function mayGetOtherCertificates(call: Call, token: AclToken): boolean {
 }
 
 /** Lists the disconnected client agents, which keep using the token permissions that they have cached. */
-export function unreachedAgents({ agent, caller }: Call): Unconfirmed[] {
+export function unreachedAgents({ agent, caller }: AccessRequest): Unconfirmed[] {
   const failed = agent.roster.list().filter(each => each.state === 'failed' && !each.isServer)
   return failed.map(({ name }) => ({
     Text: `the agent on ${caller.may('node', 'read', name) ? name : 'a node'} is not connected, and may accept tokens by their former permissions for its own host.`,
@@ -149,17 +148,17 @@ export function unreachedAgents({ agent, caller }: Call): Unconfirmed[] {
 
 /** The tokens and the nodes that a join token has admitted, as far as they still exist. */
 export function admittedBy(
-  call: Call,
+  call: AccessRequest,
   id: string,
 ): { tokens: AclToken[]; nodes: { id: string; name: string; address: string; joinedAt: number }[] } {
-  const all = call.agent.acl.mode === 'off' ? [] : aclOf(call).tokens.list({}).value
+  const all = call.agent.acl.mode === 'off' ? [] : call.agent.acl.tokens.list({}).value
   return {
     tokens: all.filter(each => each.joinTokenId === id),
     nodes: [...call.agent.roster.list(), ...call.agent.roster.absent()].filter(each => each.joinToken === id),
   }
 }
 
-export async function joinTokenAccess(call: Call, { id, used, services }: JoinToken): Promise<OpenAccess[]> {
+export async function joinTokenAccess(call: AccessRequest, { id, used, services }: JoinToken): Promise<OpenAccess[]> {
   if (used === 0) return []
   const { tokens, nodes } = admittedBy(call, id)
   const running = await agentlessNodes(call)

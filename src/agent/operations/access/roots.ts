@@ -1,20 +1,20 @@
 /** Finds the peers, hosts and proxies of all partitions that lack the CA's current roots, and says what that means for each. */
 import { setTimeout as delay } from 'node:timers/promises'
-import { adviceFields, type AdviceText, advise, advised, isthmus } from '../../../../lib/text/advice.ts'
-import { selfIssued } from '../../../../lib/tls/self-issued.ts'
-import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
-import { isHostOfUp } from '../../../../mesh/catalog/single-host.ts'
-import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
-import { hasEnded } from '../../../../mesh/peering/peering.ts'
-import type { AccessReport } from '../../../../wire/sharing/access-report.ts'
-import { rootsDigest } from '../../../../wire/cluster/node-link.ts'
-import { maxCrossCertificates } from '../../../identity/ca/root-changes.ts'
-import { validCrossCertificates, validityOf } from '../../../identity/ca/root.ts'
-import { guestsTrustingRoots, namedGuests } from '../../../state/catalog/guest-list.ts'
-import { isDialer } from '../../../mesh/peering/peer-streams.ts'
-import type { Unconfirmed } from '../../../mesh/traffic/confirm-change.ts'
-import { type Restriction, confirmRestriction } from '../../../mesh/traffic/open-restrictions.ts'
-import type { PartitionParts, ServerParts } from '../parts.ts'
+import { adviceFields, type AdviceText, advise, advised, isthmus } from '../../../lib/text/advice.ts'
+import { selfIssued } from '../../../lib/tls/self-issued.ts'
+import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
+import { defaultPartition } from '../../../mesh/names/partition-name.ts'
+import { hasEnded } from '../../../mesh/peering/peering.ts'
+import type { AccessReport } from '../../../wire/sharing/access-report.ts'
+import { rootsDigest } from '../../../wire/cluster/node-link.ts'
+import { maxCrossCertificates } from '../../identity/ca/root-changes.ts'
+import { validCrossCertificates, validityOf } from '../../identity/ca/root.ts'
+import { guestsTrustingRoots, namedGuests } from '../../state/catalog/guest-list.ts'
+import { isDialer } from '../../mesh/peering/peer-streams.ts'
+import type { Unconfirmed } from '../../mesh/traffic/confirm-change.ts'
+import { type Restriction, confirmRestriction } from '../../mesh/traffic/open-restrictions.ts'
+import type { AccessParts } from './request.ts'
 import { reportOf } from './report.ts'
 
 /** A peer or a client agent's host that must learn the CA roots. */
@@ -37,11 +37,11 @@ interface Party {
 /** How long to wait for connected parties to confirm the roots. Hosts renew their certificates before they confirm. */
 const timeoutMs = 10_000
 
-export function partitionsOf(cluster: ServerParts): (ServerParts | PartitionParts)[] {
-  return [cluster, ...Array.from(cluster.partitions?.all() ?? [], each => each.parts)]
+export function partitionsOf(cluster: AccessParts): AccessParts[] {
+  return [cluster, ...Array.from(cluster.partitions.all(), each => each.parts)]
 }
 
-function partiesOf(cluster: ServerParts): Party[] {
+function partiesOf(cluster: AccessParts): Party[] {
   const roots = cluster.ca.roots().value.roots.map(root => root.rootCert)
   const [current, exported] = [rootsDigest(roots), rootsDigest(roots.map(selfIssued))]
   return partitionsOf(cluster).flatMap(({ tables, peerings, roster }) => {
@@ -74,7 +74,7 @@ function partiesOf(cluster: ServerParts): Party[] {
 }
 
 /** One item for each partition with guests that trust the roots. */
-function guestsOf(cluster: ServerParts): { name: string; command: AdviceText }[] {
+function guestsOf(cluster: AccessParts): { name: string; command: AdviceText }[] {
   return partitionsOf(cluster).flatMap(({ tables }) => {
     const [names, [where, flag]] = [guestsTrustingRoots(tables), placeOf(tables.partitionName)]
     return names.length === 0 ? [] : { name: `${namedGuests(names)}${where}`, command: isthmus`guest instructions ${names[0]!} ${flag}` }
@@ -86,7 +86,7 @@ function placeOf(partition: string): [where: string, flag: string[]] {
 }
 
 async function confirmProxies(
-  cluster: ServerParts,
+  cluster: AccessParts,
   signal: AbortSignal,
   restriction?: Restriction,
 ): Promise<{ confirmed: number; unconfirmed: Unconfirmed[] }> {
@@ -102,7 +102,7 @@ async function confirmProxies(
  * Names the parties that must receive a staged root before it is activated. Proxies are checked only once all peers and hosts have the
  * root. A proxy that is down is not awaited, because it gets the roots when it starts.
  */
-export async function awaitedParties(cluster: ServerParts, signal: AbortSignal): Promise<string[]> {
+export async function awaitedParties(cluster: AccessParts, signal: AbortSignal): Promise<string[]> {
   const parties = partiesOf(cluster).filter(each => each.isAwaited && !each.hasRoots)
   if (parties.length > 0) return parties.map(each => each.name)
   const { unconfirmed } = await confirmProxies(cluster, signal)
@@ -113,7 +113,7 @@ export async function awaitedParties(cluster: ServerParts, signal: AbortSignal):
 }
 
 /** Names the disconnected peers and hosts, and the guests, that would miss a change of the roots now. */
-export function absentParties(cluster: ServerParts): string[] {
+export function absentParties(cluster: AccessParts): string[] {
   return [...partiesOf(cluster).filter(each => !each.isConnected), ...guestsOf(cluster)].map(each => each.name)
 }
 
@@ -122,7 +122,7 @@ export function absentParties(cluster: ServerParts): string[] {
  * still trust.
  */
 export async function reportRoots(
-  cluster: ServerParts,
+  cluster: AccessParts,
   isDrop: boolean,
   nowMs: number,
   signal: AbortSignal,

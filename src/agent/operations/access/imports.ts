@@ -1,14 +1,14 @@
 /** The part of an access report about `imported-services`: which callers must confirm a change, who loses access, and what stays or becomes open. */
-import { isSameJson } from '../../../../lib/collections/same-json.ts'
-import { advise } from '../../../../lib/text/advice.ts'
-import type { Authorizer } from '../../../../mesh/acl/authorizer.ts'
-import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import type { ImportedService, ImportedServices } from '../../../../mesh/config/imported-services.ts'
-import { coversService, serviceOfHost, servicesOverlap } from '../../../../mesh/names/imported-hosts.ts'
-import { importedHosts, importEntryOf, importListsOf, importWords, mayImport } from '../../../../mesh/authorization/imports.ts'
-import { shown } from '../../../../mesh/names/service-name.ts'
-import type { ProxyStream } from '../../../../wire/cluster/server-link.ts'
-import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
+import { isSameJson } from '../../../lib/collections/same-json.ts'
+import { advise } from '../../../lib/text/advice.ts'
+import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { hostService } from '../../../mesh/catalog/single-host.ts'
+import type { ImportedService, ImportedServices } from '../../../mesh/config/imported-services.ts'
+import { coversService, serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
+import { importedHosts, importEntryOf, importListsOf, importWords, mayImport } from '../../../mesh/authorization/imports.ts'
+import { shown } from '../../../mesh/names/service-name.ts'
+import type { ProxyStream } from '../../../wire/cluster/server-link.ts'
+import type { OpenAccess } from '../../../mesh/access/open-access.ts'
 
 export interface ChangedImports {
   before?: ImportedServices | undefined

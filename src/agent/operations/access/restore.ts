@@ -1,25 +1,24 @@
 /** Reports the access that restoring a backup reopens or ends, in every partition, and the proxies that do not enforce the restored rules. */
-import { isSameJson } from '../../../../lib/collections/same-json.ts'
-import { adviceOf, type AdviceText, advise } from '../../../../lib/text/advice.ts'
-import { listed } from '../../../../lib/text/listed.ts'
-import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
-import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
-import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
-import { reportLines } from '../../../../wire/sharing/access-report.ts'
-import type { Tables } from '../../../state/catalog/tables/tables.ts'
-import { allProxies } from '../../../mesh/sharing/enforcing-proxies.ts'
-import { type RestrictingParts, confirmRestriction } from '../../../mesh/traffic/open-restrictions.ts'
-import type { Call } from '../route.ts'
+import { isSameJson } from '../../../lib/collections/same-json.ts'
+import { adviceOf, type AdviceText, advise } from '../../../lib/text/advice.ts'
+import { listed } from '../../../lib/text/listed.ts'
+import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
+import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
+import { defaultPartition } from '../../../mesh/names/partition-name.ts'
+import { reportLines } from '../../../wire/sharing/access-report.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { allProxies } from '../../mesh/sharing/enforcing-proxies.ts'
+import { type RestrictingParts, confirmRestriction } from '../../mesh/traffic/open-restrictions.ts'
 import { reportOf } from './report.ts'
-import type { OpenAccess } from '../../../../mesh/access/open-access.ts'
-import { effectLists, effectsOfRestore } from '../../../mesh/sharing/effects.ts'
-import type { AccessChange } from '../../../../mesh/access/access-changes.ts'
-import { revocationAdvice } from '../../../../mesh/access/access-text.ts'
-import type { ServerParts, PartitionParts } from '../parts.ts'
-import { partsOf } from './sharing.ts'
+import type { OpenAccess } from '../../../mesh/access/open-access.ts'
+import { effectLists, effectsOfRestore } from '../../mesh/sharing/effects.ts'
+import type { AccessChange } from '../../../mesh/access/access-changes.ts'
+import { revocationAdvice } from '../../../mesh/access/access-text.ts'
+import type { AccessParts, AccessRequest } from './request.ts'
+import { partsOf } from './sharing-source.ts'
 
-type Parts = RestrictingParts & Pick<PartitionParts, 'acl'>
-type Cluster = Parts & Pick<ServerParts, 'config'> & { partitions?: ServerParts['partitions'] | undefined }
+type Parts = RestrictingParts & Pick<AccessParts, 'acl'>
+type Cluster = Parts & Pick<AccessParts, 'config' | 'partitions'>
 
 /** Kinds of config entries that can restrict access, in ways that the comparison of effective access does not cover. */
 const restricting = new Set([
@@ -38,12 +37,12 @@ const indexes = new Set(['createIndex', 'modifyIndex'])
 const maxNamed = 20
 
 /** Call this before the restore, and call the returned function afterwards to get the report as human-readable lines. */
-export function watchRestore(call: Call): () => Promise<AdviceText[]> {
+export function watchRestore(call: AccessRequest): () => Promise<AdviceText[]> {
   return watch({ ...partsOf(call), acl: call.agent.acl, config: call.agent.config, partitions: call.agent.partitions }, call.signal)
 }
 
 /** Like `watchRestore`, for a stopped server: the report has no confirmations of proxies. */
-export function watchOfflineRestore(cluster: ServerParts): () => Promise<AdviceText[]> {
+export function watchOfflineRestore(cluster: AccessParts): () => Promise<AdviceText[]> {
   return watch(cluster, undefined)
 }
 
@@ -92,7 +91,7 @@ function reopened({ caller, name, text, isPartial }: AccessChange): OpenAccess {
 
 function partitionsOf(cluster: Cluster): Parts[] {
   const { tables, partitions } = cluster
-  return [cluster, ...tables.partitions().value.flatMap(({ name }) => (name === defaultPartition ? [] : (partitions?.get(name) ?? [])))]
+  return [cluster, ...tables.partitions().value.flatMap(({ name }) => (name === defaultPartition ? [] : (partitions.get(name) ?? [])))]
 }
 
 function stateOf({ tables, acl }: { tables: Tables; acl: Parts['acl'] }) {

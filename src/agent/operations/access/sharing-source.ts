@@ -1,20 +1,20 @@
 /** Gives a request the sharing functions' view of the cluster, limited by its token. */
-import { writePermissions } from '../../../../mesh/acl/entry-permissions.ts'
-import type { ShareEntry } from '../../../../mesh/sharing/shares.ts'
-import { proxyKey } from '../../../../wire/proxies/traffic-report.ts'
-import { forgedPartnerNote } from '../../../operations/diagnostics/forged-partner.ts'
-import { proxyStreams } from '../../../mesh/traffic/confirm-change.ts'
-import type { RestrictingParts } from '../../../mesh/traffic/open-restrictions.ts'
-import type { Call } from '../route.ts'
-import { chainNames } from '../../../state/catalog/entries/chains.ts'
-import { shareRows, suspensionRows } from '../../../mesh/sharing/share-rows.ts'
-import { type SharingSource, sharingView, proxiesOfRoutes } from '../../../mesh/sharing/sharing-view.ts'
-import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../../mesh/acl/authorizer.ts'
-import type { ShareRow } from '../../../../wire/sharing/shares.ts'
+import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
+import type { ShareEntry } from '../../../mesh/sharing/shares.ts'
+import { proxyKey } from '../../../wire/proxies/traffic-report.ts'
+import { forgedPartnerNote } from '../diagnostics/forged-partner.ts'
+import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
+import type { RestrictingParts } from '../../mesh/traffic/open-restrictions.ts'
+import type { AccessRequest } from './request.ts'
+import { chainNames } from '../../state/catalog/entries/chains.ts'
+import { shareRows, suspensionRows } from '../../mesh/sharing/share-rows.ts'
+import { type SharingSource, sharingView, proxiesOfRoutes } from '../../mesh/sharing/sharing-view.ts'
+import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
+import type { ShareRow } from '../../../wire/sharing/shares.ts'
 
-type Reading = Pick<Call, 'agent' | 'unfiltered' | 'caller'>
+type Reading = Pick<AccessRequest, 'agent' | 'unfiltered' | 'caller'>
 
-export function viewerOf({ caller }: Pick<Call, 'caller'>): Authorizer {
+export function viewerOf({ caller }: Pick<AccessRequest, 'caller'>): Authorizer {
   try {
     return caller.overlooks ? managementAuthorizer : caller.authorizer
   } catch {

@@ -49,7 +49,7 @@ export const AclToken = z.object({
   authMethod: z.string().optional(),
   /** The client's attributes that the auth method verified at the login, such as its pod. */
   loginMeta: withMeta(z.record(z.string(), z.string()).optional(), { internal: true }),
-  /** The join token with which the token was enrolled, and the joined host that it belongs to. Read them with enrolled-tokens.ts. */
+  /** The join token with which the token was enrolled, and the joined host that it belongs to. */
   joinTokenId: withMeta(z.string().optional(), { internal: true }),
   joinedHost: withMeta(z.string().optional(), { internal: true }),
   /** Time at which the token expires, in RFC 3339. */

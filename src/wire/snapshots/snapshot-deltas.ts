@@ -11,7 +11,7 @@ export const deltasHeader = 'x-isthmus-deltas'
 
 /**
  * The resource kinds that may be sent as deltas. A delta needs the receiver to hold the previous version exactly, so do not add a kind that
- * snapshot-text.ts downgrades or leaves out.
+ * snapshot-text.ts leaves out.
  */
 const kindsWithDeltas = new Set<SnapshotLine['kind']>(['self', 'intentions'])
 const limits = { leastKeptItems: 16, maxItems: 100_000 } as const

@@ -34,8 +34,7 @@ export interface EnforcingParts {
 
 export interface Unconfirmed extends OpenAccess {
   /**
-   * The kind of proxy that lacks the change. `maybe` means that the proxy is down, has a stale cache, or runs a release that sends no
-   * confirmations.
+   * The kind of proxy that lacks the change. `maybe` means that the proxy is down, has a stale cache, or sends no confirmations.
    */
   lacking: 'sidecar' | 'gateway' | 'maybe'
   /** The proxy's description, with which `Text` begins. */

@@ -210,7 +210,7 @@ export type Roots = z.infer<typeof Roots>
 
 /**
  * All intentions for this service and for `*`, by descending precedence. Resource name: the service. A source in another partition has
- * `names.partitionSource` as its peer, so that a proxy of a release without partitions never mistakes it for a local source.
+ * `names.partitionSource` as its peer, so that it is never mistaken for a local source.
  * A resource named by `names.called` instead has the sources of an exported name that is routed (authorization/called-name.ts).
  */
 export const Intentions = z.object({

@@ -4,6 +4,7 @@ import { routesOf } from '../../../mesh/access/partner-routes.ts'
 import type { NoteContext } from '../../../mesh/access/route-notes.ts'
 import type { IncapableProxy, Term } from '../../../mesh/authorization/called-name.ts'
 import { isExportedToPeer, terminatesTls, hasConsumer } from '../../../mesh/routing/exported.ts'
+import { hasNewTerms } from '../../../mesh/sharing/new-terms.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { isOutdated, isXdsClient } from '../../../wire/snapshots/proxy-capabilities.ts'
 import type { ProxyStream, ConcernedProxies } from '../../../wire/cluster/server-link.ts'
@@ -48,7 +49,8 @@ export function sharingView(
     const terminating = streamsOf(gateways.filter(terminates)).filter(each => !isGuest || !each.isEnvoy)
     const sidecars = streamsOf(tables.connectInstances(target).value)
     const editsRequests = routesOf(name, chain).some(each => each.editsRequests)
-    return failingProxy(term, { terminating, sidecars, isPassedThrough: !gateways.every(terminates), editsRequests })
+    const isNew = hasNewTerms(get('service-intentions', name))
+    return failingProxy(term, isNew, { terminating, sidecars, isPassedThrough: !gateways.every(terminates), editsRequests })
   }
   return { tables, access, mayRead, incapableProxy, isExported: (service, peer) => isExportedToPeer(exports, service, peer) }
 }
@@ -64,9 +66,16 @@ interface RouteProxies {
   editsRequests: boolean
 }
 
-function failingProxy(term: Term, { terminating, sidecars, isPassedThrough, editsRequests }: RouteProxies): ReturnType<IncapableProxy> {
+function failingProxy(
+  term: Term,
+  isNew: boolean,
+  { terminating, sidecars, isPassedThrough, editsRequests }: RouteProxies,
+): ReturnType<IncapableProxy> {
   const lacks = (proxy: ProxyStream) => isBehind(proxy) && (term === 'jwt' || term === 'quota' || isXdsClient(proxy.capabilities))
-  const outdated = (proxy: string) => ({ text: `${proxy} or its agent has not been upgraded`, refusesCalls: false })
+  const outdated = (proxy: string) => ({
+    text: `${proxy} or its agent has not been upgraded`,
+    refusesCalls: isNew && (term === 'jwt' || term === 'quota'),
+  })
   const isLeftToTarget = term === 'jwt' || term === 'quota' || isPassedThrough
   const hasEnvoyGateway = terminating.some(each => each.isEnvoy)
   if (terminating.some(lacks)) return outdated('a mesh gateway')

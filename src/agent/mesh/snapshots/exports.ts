@@ -21,6 +21,7 @@ import { compileSources } from '../../../mesh/authorization/intention-sources.ts
 import { names as resourceNames, type Self } from '../../../mesh/snapshot/snapshot.ts'
 import { activeFailovers } from './passthrough.ts'
 import { calledSources, providersOfCalled } from '../../../mesh/authorization/called-name.ts'
+import { withoutLostTerms } from './outdated-proxy.ts'
 import { routesOf } from '../../../mesh/access/partner-routes.ts'
 import { providerResource } from '../../../mesh/config/jwt-provider.ts'
 
@@ -81,10 +82,10 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
 }
 
 /** Adds the intentions of an exported name that also apply to its calls to other services, for a mesh gateway. */
-export function addCalledName(name: string, builder: SnapshotBuilder, { tables }: SnapshotContext): void {
-  builder.add('intentions', resourceNames.called(name), {
-    sources: calledSources(builder.read(tables.configEntry('service-intentions', name))),
-  })
+export function addCalledName(name: string, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const called = { sources: calledSources(builder.read(context.tables.configEntry('service-intentions', name))) }
+  const enforced = context.isOutdated ? withoutLostTerms(called, { names: [name] }, builder, context) : called
+  builder.add('intentions', resourceNames.called(name), enforced)
 }
 
 /** Adds the intentions of each other exported name that is routed or fails over to the service, with the providers of their JWTs. */

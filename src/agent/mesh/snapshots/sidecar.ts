@@ -41,7 +41,8 @@ import { omitsCerts } from '../../../mesh/config/forwarded-certs.ts'
 import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
 import { isSourceAddress, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { withoutHostSource } from '../../../mesh/snapshot/without-host-source.ts'
-import { failsOver } from '../../state/catalog/entries/chains.ts'
+import { failsOver, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
+import { withoutLostTerms } from './outdated-proxy.ts'
 
 export function addSidecar(registered: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const instance = withPending(registered, context.tables, builder)
@@ -229,7 +230,9 @@ export function isDraining(
 }
 
 function intentionsOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): Intentions {
-  return compileSources(name => builder.read(context.tables.configEntry('service-intentions', name)), service)
+  const intentions = compileSources(name => builder.read(context.tables.configEntry('service-intentions', name)), service)
+  if (!context.isOutdated) return intentions
+  return withoutLostTerms(intentions, { names: builder.read(namesLeadingTo(context.tables, service)), target: service }, builder, context)
 }
 
 /** Adds the named JWT providers. A provider without a config entry is left out, so its tokens are not accepted. */

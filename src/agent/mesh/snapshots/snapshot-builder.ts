@@ -76,6 +76,8 @@ export interface SnapshotContext {
   isLocalProxy?: boolean | undefined
   /** True if the proxy cannot apply the source address `host`. */
   lacksHostSource?: boolean | undefined
+  /** True if the proxy or its client agent has not been upgraded. */
+  isOutdated?: boolean | undefined
   /** True if the cluster does not persist its data. */
   isTemporary?: boolean
 }

@@ -82,7 +82,6 @@ export async function withRecord<T>(
   })
 }
 
-/** Without a heartbeat, a lease that ends too late is ignored, because a wrong clock would otherwise block all runs. */
 function hasLease({ applied }: AppliedEntry): boolean {
   return applied.leaseEndMs > Date.now()
 }

@@ -33,6 +33,7 @@ import { historyWrites } from '../history-writes.ts'
 import { historyEvents } from './history-events.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
 import { sourcesFrom } from '../../../../mesh/authorization/effective-access.ts'
+import { withTermsMark } from '../../../../mesh/sharing/new-terms.ts'
 import { withStoredTerms } from '../../../../mesh/sharing/share-state.ts'
 import { revocationsForRemoval } from '../../../../mesh/access/group-removal.ts'
 import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
@@ -105,7 +106,8 @@ export class ConfigEntries {
     await this.reviewAccess?.([keepRestrictions(isComplete ? undefined : this.#stored(given.kind, name), given)])
     const isWritten = await this.#commit<boolean | 'needs-revocations'>(given.kind, () => {
       const current = this.#stored(given.kind, name)
-      const next = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
+      const kept = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
+      const next = withTermsMark(current, kept)
       // Writing an identical entry succeeds, whatever revision is given.
       if (isSameRecord(current, next)) return { result: true }
       if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
@@ -260,8 +262,9 @@ export class ConfigEntries {
       let isComplete = true
       let isAtomic: boolean | undefined
       const written = (maySplit ? entries.toSorted((a, b) => revocationRank(a) - revocationRank(b)) : entries).flatMap(change => {
-        const { kind, name, entry } = change
+        const { kind, name } = change
         const before = view.entry(kind, name)
+        const entry = change.entry && withTermsMark(before, change.entry)
         if (entry ? isSameRecord(before, entry) : before === undefined) return []
         for (const each of this.#checkTogether(kind, name, entry, entries, overridden)) compare.set(each.key, each)
         const key = keys.configEntry(kind, name)
@@ -319,7 +322,7 @@ export class ConfigEntries {
       each.kind === 'http-route'
         ? { ...each, rules: each.rules?.map(({ lacksMatches: _matches, lacksServices: _services, ...rule }) => rule) }
         : each
-    return isSameRecord(unmarked(current), unmarked(next)) ? 'same' : 'different'
+    return isSameRecord(unmarked(current), unmarked(withTermsMark(current, next))) ? 'same' : 'different'
   }
 
   /** Returns false if `cas` is not the stored revision. Deleting an entry that does not exist succeeds. */

@@ -26,7 +26,8 @@ export class ByteQueue {
       let block = this.blocks.at(-1)
       if (block === undefined || this.filled === block.length) {
         const next = block === undefined ? this.firstBlock : Math.min(2 * block.length, largestBlock)
-        block = Buffer.allocUnsafe(Math.max(next, Math.min(length - at, largestBlock)))
+        // A block from Node's pool would keep the pool's whole slab.
+        block = Buffer.allocUnsafeSlow(Math.max(next, Math.min(length - at, largestBlock)))
         this.blocks.push(block)
         this.filled = 0
       }

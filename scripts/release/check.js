@@ -35,6 +35,7 @@ const steps = {
   lintian: ['lintian --fail-on error .build/release/*.deb', needs.release, needs.lintian],
   glibc: ['test/release/old-glibc.sh .build/release/*.tar.xz "$TOOLCHAIN"', needs.release, needs.root, needs.sysroot, needs.busybox],
   workflow: ['actionlint', needs.actionlint],
+  upgrade: ['scripts/release/upgrade.sh'],
   image: ['scripts/containers.sh ${BASE_IMAGE:+--build-arg BASE="$BASE_IMAGE"}', needs.root, needs.podman],
   examples: ['node scripts/ci.js --release-steps'],
   apps: ['npm run test:apps', needs.root],

@@ -1,26 +1,36 @@
-// Two peered clusters go from the build in RELEASED_BIN to this one, one process at a time as in docs/upgrade.md, and no request fails.
+// Upgrades as in docs/upgrade.md. RELEASED_BIN is the program of the previous release, and OLDER_BIN that of the one before.
 import { execFileSync } from 'node:child_process'
-import { once } from 'node:events'
 import { rmSync, symlinkSync } from 'node:fs'
-import { connect } from 'node:net'
 import { join, resolve } from 'node:path'
-import t from 'tap'
+import t, { type Test } from 'tap'
 import { messageOf } from '../../src/lib/errors.ts'
-import { call, cliPath, until, within } from '../support/processes.ts'
+import { call, cliPath, until } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
-import { exchange, peeringActive, startTwoClusters } from '../support/scenes/two-clusters.ts'
+import { loggedIn, loginProvider, requiresLogin } from '../support/jwt-login.ts'
+import { startPartnershipOf, stopHosts } from '../support/scenes/up-hosts.ts'
+import { eastName, exchange, peeringActive, startTwoClusters } from '../support/scenes/two-clusters.ts'
 
-const released = process.env['RELEASED_BIN']
-const skip = !released && 'set RELEASED_BIN to the dist/bin/isthmus.js of an earlier build'
+t.setTimeout(900_000)
+const { RELEASED_BIN: released, OLDER_BIN: older } = process.env
+const skip = !(released && older) && 'run scripts/release/upgrade.sh'
+
+/** Returns a link to the program, through which a hot restart finds the next one, and the function that installs this build there. */
+function installed(t: Test, path: string) {
+  const program = join(t.testdir(), 'isthmus.js')
+  symlinkSync(resolve(path), program)
+  const upgrade = () => {
+    rmSync(program)
+    symlinkSync(cliPath, program)
+  }
+  return { program, upgrade }
+}
 
 for (const first of ['exporter', 'importer']) {
   t.test(`the ${first} upgrades first`, { skip }, async t => {
-    const program = join(t.testdir(), 'isthmus.js')
-    symlinkSync(resolve(released!), program)
+    const { program, upgrade } = installed(t, released!)
     const scene = await startTwoClusters({ program })
     t.teardown(() => scene.stop())
-    rmSync(program)
-    symlinkSync(cliPath, program)
+    upgrade()
     const traffic = new SteadyTraffic(scene.apiPort, { keepAlive: 4, fresh: 2 })
     const tcp = { done: 0, isOver: false }
     const tunnels = (async () => {
@@ -62,26 +72,83 @@ for (const first of ['exporter', 'importer']) {
   })
 }
 
-t.test('a sidecar of the earlier release enforces imports', { skip }, async t => {
-  const program = join(t.testdir(), 'isthmus.js')
-  symlinkSync(resolve(released!), program)
+t.test('a pair of hosts upgrades under load', { skip }, async t => {
+  t.teardown(stopHosts)
+  const { program, upgrade } = installed(t, released!)
+  const { vendor, acme, apiPort, dbPort } = await startPartnershipOf(program)
+  const directions = [apiPort, dbPort].map(port => new SteadyTraffic(port, { keepAlive: 2, fresh: 1 }))
+  t.teardown(() => Promise.all(directions.map(each => each.end())))
+  upgrade()
+  for (const [name, host] of Object.entries({ vendor, acme })) {
+    const former = host.pids()
+    await host.up()
+    t.same(
+      host.pids().filter(pid => former.includes(pid)),
+      [],
+      `all processes of ${name} are new`,
+    )
+    await Promise.all(directions.map(each => each.reached(each.done + 500)))
+    t.same(
+      directions.flatMap(each => each.failures),
+      [],
+      `none of ${directions[0]!.done + directions[1]!.done} calls has failed`,
+    )
+  }
+  for (const host of [vendor, acme]) await until('check passes', async () => (await host.run('check')).code === 0)
+})
+
+for (const outdated of ['gateway', 'second']) {
+  t.test(`a previous release as the ${outdated} of a route serves its share, but refuses calls that lose a new JWT`, { skip }, async t => {
+    const { program, upgrade } = installed(t, released!)
+    const scene = await startTwoClusters({ program })
+    t.teardown(() => scene.stop())
+    const { west, apiPort } = scene
+    const write = (entry: object) => west.api('PUT', '/v1/config', entry)
+    const Sources = [{ Name: 'web', Peer: eastName, Action: 'allow', Limits: { RequestsPerSecond: 1000 } }]
+    const statuses = async () => [(await call(apiPort, '/')).status, (await call(apiPort, '/', { headers: loggedIn })).status].join()
+    await west.proxy('second', 'sidecar', '--as', 'second', '--port', String(scene.apiApp.port), '--protocol', 'http')
+    await scene.allow('web', 'second')
+    await scene.intentions('api', Sources)
+    await write(loginProvider)
+    await write({ Kind: 'service-splitter', Name: 'api', Splits: [{ Weight: 100, Service: 'second' }] })
+
+    upgrade()
+    await west.restartAgent()
+    for (const name of west.proxies.keys()) if (name !== outdated) await west.restartProxy(name)
+    await until('check names the proxy', async () => (await west.cli('check')).stdout.includes('has not been upgraded'))
+    await scene.intentions('api', [...Sources, { Name: 'job', Peer: eastName, Action: 'allow' }])
+    t.equal(await statuses(), '200,200', 'a share from before the upgrade is served, although it loses its quota')
+    await write({ Kind: 'service-intentions', Name: 'api', JWT: requiresLogin, Sources })
+    await t.resolves(
+      until('all calls are refused', async () => (await statuses()) === '403,403'),
+      'a new JWT requirement closes the share',
+    )
+    await west.restartProxy(outdated)
+    await t.resolves(
+      until('only the token passes', async () => (await statuses()) === '403,200'),
+      'until the proxy is upgraded',
+    )
+  })
+}
+
+t.test('an older proxy is refused and named, until it is restarted', { skip }, async t => {
+  const { program, upgrade } = installed(t, older!)
   const scene = await startTwoClusters({ program })
   t.teardown(() => scene.stop())
-  const { east, apiPort, dbPort } = scene
-  rmSync(program)
-  symlinkSync(cliPath, program)
-  await east.restartAgent()
-  await peeringActive(scene)
-  const knowsImports = /^Data format: [6-9]/m.test(execFileSync(process.execPath, [released!, 'version']).toString())
-  if (!knowsImports) t.match((await east.cli('import')).stderr, 'west has sent no terms', 'the earlier peer sends no terms')
-  await east.cli('import', 'api@west', 'db@west', '--for', 'web')
-  const tunnel = connect(dbPort, '127.0.0.1').on('error', () => {})
-  const closed = new Promise(done => tunnel.once('close', done))
-  tunnel.write('x')
-  await once(tunnel, 'data')
-  await east.cli('unimport', '--peer', 'west')
-  await t.resolves(within('the connection is closed', closed), 'the earlier sidecar closes an open connection')
-  t.equal((await call(apiPort, '/')).status, knowsImports ? 403 : 503, 'and refuses new calls')
-  await east.cli('import', 'api@west', '--for', 'web')
-  t.ok(await until('a call passes', async () => (await call(apiPort, '/')).status === 200), 'until they are imported again')
+  const { west } = scene
+  upgrade()
+  await west.restartAgent()
+  const refusal = 'runs a release before 0.5.0. Upgrade it.'
+  await until('its log has the refusal', async () => west.proxies.get('api')!.log().includes(refusal))
+  const { code, stdout } = await west.cli('check')
+  t.not(code, 0, 'check fails')
+  t.match(stdout, /The sidecar of api on west-1 is refused/, 'and names the proxy')
+  const revocation = await west.cli('unshare', 'api', '--with', `web@${eastName}`)
+  t.not(revocation.code, 0, 'a revocation fails')
+  t.match(revocation.stdout + revocation.stderr, refusal, 'with the same message')
+  for (const name of west.proxies.keys()) await west.restartProxy(name)
+  await t.resolves(
+    until('the call is refused', async () => (await call(scene.apiPort, '/')).status !== 200),
+    'the revocation was stored, and applies after the restart',
+  )
 })

@@ -82,9 +82,11 @@ export async function startApp(name: string, scheme = 'http') {
 }
 
 /** The vendor shares the HTTP app `api`. Its customer acme, which only dials out, shares the TCP app `db`. */
-export async function startPartnership(...vendorFlags: string[]) {
+export const startPartnership = (...vendorFlags: string[]) => startPartnershipOf(cliPath, ...vendorFlags)
+
+export async function startPartnershipOf(program: string, ...vendorFlags: string[]) {
   const [publicPort, apiPort, dbPort] = (await freePorts(3)) as [number, number, number]
-  const [vendor, acme, backups] = [hostNamed('vendor'), hostNamed('acme'), temporaryDirectory('backups')]
+  const [vendor, acme, backups] = [hostNamed('vendor', program), hostNamed('acme', program), temporaryDirectory('backups')]
   const [api, db] = [await startApp('api'), await startApp('db', 'tcp')]
   await Promise.all([vendor.up('--public', `127.0.0.1:${publicPort}`, '--backup-dir', backups, ...vendorFlags), acme.up()])
   await acme.must('accept -', await vendor.must('invite acme'))

@@ -8,6 +8,7 @@ import { parseArgs } from 'node:util'
 import { proxyNode } from '../src/wire/proxies/internal-api.ts'
 import { until } from '../test/support/processes.ts'
 import { AgentUnderTest, compare, forEachOf, root } from './agent-under-test.ts'
+import { capabilityHeaders, ownCapabilities } from '../src/wire/snapshots/proxy-capabilities.ts'
 
 const { values } = parseArgs({ options: { rounds: { type: 'string', default: '3' } } })
 const usual = { services: 500, nodes: 100, peers: 10 }
@@ -56,7 +57,13 @@ function follow(agent: AgentUnderTest, i: number, size: Size): Promise<ClientReq
   const path = `/v1/internal/isthmus/snapshot/sidecar-${i}?${proxyNode}=${nodeOf(i, size)}`
   return new Promise((resolve, reject) => {
     const sent = get(
-      { host: '127.0.0.1', port: agent.cluster.ports.http, path, agent: false, headers: { 'X-Consul-Token': root } },
+      {
+        host: '127.0.0.1',
+        port: agent.cluster.ports.http,
+        path,
+        agent: false,
+        headers: { 'X-Consul-Token': root, ...capabilityHeaders(ownCapabilities) },
+      },
       answer =>
         answer
           .on('error', () => {})

@@ -460,8 +460,9 @@ for (const [folder, list] of Object.entries(layers)) {
   })
 }
 
-t.test('the web UI takes only types and causes of ejection from src/mesh, and makes no markup of text', t => {
-  const forbidden = /^import (?!type )[^']*'[./]+\/mesh\/(?!failures\/avoidance\.ts)|innerHTML|insertAdjacentHTML/im
+t.test('the web UI takes only types, and the causes of ejections and holds, from src/mesh, and makes no markup of text', t => {
+  const forbidden =
+    /^import (?!type )[^']*'[./]+\/mesh\/(?!failures\/avoidance\.ts|peering\/(?:hold|partner-meta)\.ts)|innerHTML|insertAdjacentHTML/im
   t.same(
     sources.filter(path => within(path, 'src/ui') && forbidden.test(readFileSync(path, 'utf8'))),
     [],
@@ -586,8 +587,8 @@ t.test('every dependency is imported by someone, and everyone imports what is de
     'typescript',
     'tap',
   ])
-  // The styles of the web UI name its font, and the build reads Envoy's API from a package.
-  const everywhere = used(sources).add('@fontsource-variable/inter').add('@grpc/grpc-js-xds')
+  // The styles of the web UI name its font, the build reads Envoy's API from a package, and a test's server requires Express.
+  const everywhere = used(sources).add('@fontsource-variable/inter').add('@grpc/grpc-js-xds').add('express')
   const spare = Object.keys(manifest.devDependencies).filter(
     // CycloneDX's validator loads the formats of ajv as optional peer dependencies.
     name => !programs.has(name) && !everywhere.has(name) && !/^(?:@types\/|ajv-formats)/.test(name),

@@ -16,6 +16,7 @@ import { HealthCheck } from '../../src/mesh/catalog/check.ts'
 import { Node } from '../../src/mesh/catalog/node.ts'
 import { NodeService } from '../../src/mesh/catalog/service.ts'
 import { internalApi, proxyNode } from '../../src/wire/proxies/internal-api.ts'
+import { capabilityHeaders, ownCapabilities } from '../../src/wire/snapshots/proxy-capabilities.ts'
 
 export interface Task {
   agents: number
@@ -148,7 +149,7 @@ async function measureChanges(count: number): Promise<void> {
   const path = `${internalApi.snapshot('caller-sidecar-proxy')}?${proxyNode}=${nameOf(1)}`
   let seen: (() => void) | undefined
   await new Promise<void>((resolve, reject) => {
-    const stream = request({ agent, path }, answer => {
+    const stream = request({ agent, path, headers: capabilityHeaders(ownCapabilities) }, answer => {
       resolve()
       answer.setEncoding('utf8')
       answer.on('data', (text: string) => {

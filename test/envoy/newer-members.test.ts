@@ -1,4 +1,4 @@
-// Members of entries that Consul added after 1.16 have the same effect in our sidecars and in Envoys. RELEASED_BIN: the program of an earlier release.
+// Members of entries that Consul added after 1.16 have the same effect in our sidecars and in Envoys.
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -8,7 +8,6 @@ import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, start, until } from '../support/processes.ts'
 import { skip, startEnvoy, startHost } from './envoy.ts'
 
-const released = process.env['RELEASED_BIN']
 const deny = (match: object) => ({ Action: 'deny', HTTP: { Header: [match] } })
 const Permissions = [
   deny({ Name: 'a', Contains: 'gu.st' }),
@@ -57,7 +56,7 @@ async function startPair(t: Test, program: string | undefined) {
   return { cluster, write, ask, envoy }
 }
 
-for (const [name, program] of Object.entries({ isthmus: cliPath, Envoy: undefined, ...(released && { released }) })) {
+for (const [name, program] of Object.entries({ isthmus: cliPath, Envoy: undefined })) {
   t.test(name, { skip: program === undefined && skip }, async t => {
     const { cluster, write, ask, envoy } = await startPair(t, program)
     const denied = [
@@ -75,10 +74,9 @@ for (const [name, program] of Object.entries({ isthmus: cliPath, Envoy: undefine
       for (const [path, wanted] of Object.entries(cases)) t.equal(await ask(path), wanted, path)
     }
     await expect({ '/oNE?q': '/oNE?q routed', '/one/': '/one/', '/MANY/x': '/MANY/x routed', '/Old/X': '/new/X', '/slow': '/slow' })
-    t.match(await ask('/OLD/X'), name === 'released' ? /^(?:503|\/new\/X)$/ : /^\/new\/X$/, 'releases before fb79ee3 refuse it')
+    await expect({ '/OLD/X': '/new/X' })
     await expect({ '/a/../b//%41': '/a/../b//%41' })
     if (envoy) t.match((await call(envoy.admin, '/config_dump?resource=dynamic_route_configs')).text, /"timeout": "0s"/)
-    if (name === 'released') return
 
     const normalize = async (RequestNormalization: object, path: string, wanted: string) => {
       await write({ Kind: 'mesh', HTTP: { Incoming: { RequestNormalization } } })

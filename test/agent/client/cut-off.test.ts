@@ -7,6 +7,7 @@ import type { OneOfSeveral } from '../../support/scenes/several-servers.ts'
 import { eventually } from '../../support/until.ts'
 import { addressOf, join, start } from './servers-scene.ts'
 import { checkSpeed } from '../../support/speed.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../src/wire/snapshots/proxy-capabilities.ts'
 
 t.test('a server that is cut off from the store sends its nodes to another one, says why, and takes nodes again later', async t => {
   const { servers } = await start(t, ['one', 'two'])
@@ -80,7 +81,7 @@ t.test('a server that is behind sends no snapshot to a proxy that has a newer on
   const { servers } = await start(t, ['one', 'two'])
   const [current, behind] = servers as [OneOfSeveral, OneOfSeveral]
   const statusAt = async (revision: number) => {
-    const headers = { [heldRevisionHeader]: String(revision) }
+    const headers = { [heldRevisionHeader]: String(revision), ...capabilityHeaders(ownCapabilities) }
     const response = await fetch(`${behind.url}${internalApi.snapshot(clientOnlyId('web'))}`, { headers })
     await response.body?.cancel()
     return response.status

@@ -9,6 +9,7 @@ import { isthmus } from '../../cli/harness.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, cliPath, start, until, within } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../src/wire/snapshots/proxy-capabilities.ts'
 
 const root = '0d6ff7e3-1c4b-4a0e-9d0a-5a9b6f1f3c21'
 
@@ -106,7 +107,9 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
   await until('the host knows that it is gone', async () => (await send(http2, '/v1/agent/services', first.SecretID)).status === 403)
   await send(http, '/v1/catalog/deregister', root, 'PUT', { Node: 'web-1', ServiceID: 'pay' })
   const path = '/v1/internal/isthmus/snapshot/pay-sidecar-proxy'
-  const stream = await fetch(`http://127.0.0.1:${http2}${path}`, { headers: { 'X-Consul-Token': second.SecretID } })
+  const stream = await fetch(`http://127.0.0.1:${http2}${path}`, {
+    headers: { 'X-Consul-Token': second.SecretID, ...capabilityHeaders(ownCapabilities) },
+  })
   await until('the service is back', async () => ((await send(http, '/v1/catalog/service/pay', root)).json as unknown[]).length === 1)
   await stream.body!.cancel()
 

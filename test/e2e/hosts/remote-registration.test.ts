@@ -8,6 +8,8 @@ import t, { type Test } from 'tap'
 import { cliPath, start, until } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { enterNetwork, makePod, router, run } from '../../transparent/network.ts'
+import { protocol } from '../../../src/lib/version.ts'
+import { capabilitiesHeader } from '../../../src/wire/snapshots/proxy-capabilities.ts'
 
 if (enterNetwork()) {
   const directory = temporaryDirectory('remote')
@@ -181,7 +183,12 @@ if (enterNetwork()) {
       await until('the sidecar has heard of it', async () => dedicated.log().includes('deregistered'))
       t.notOk(await isExposed(), 'api is not exposed')
       await dedicated.stop()
-      const snapshot = await curl([], web, port, 'internal/isthmus/snapshot/web-sidecar-proxy', undefined, ['-m', '2'])
+      const snapshot = await curl([], web, port, 'internal/isthmus/snapshot/web-sidecar-proxy', undefined, [
+        '-m',
+        '2',
+        '-H',
+        `${capabilitiesHeader}: protocol-${protocol}`,
+      ])
       t.notMatch(snapshot.text, '/orders', 'nor does a sidecar that starts there get it')
 
       // As with Nomad, the proxy runs where the request came from.

@@ -1,12 +1,11 @@
 // Calls to the host names of imported services, through the HTTP proxy port and from Node programs. test/transparent/dns.test.ts has captured DNS.
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
-import { Agent, createServer, request } from 'node:http'
+import { Agent, createServer } from 'node:http'
 import { createServer as createHttpsServer } from 'node:https'
 import type { AddressInfo, Server } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
-import { internalApi } from '../../../src/wire/proxies/internal-api.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { Mint } from '../../support/mint.ts'
 import { call, cliPath, start, until } from '../../support/processes.ts'
@@ -115,15 +114,6 @@ t.test('a child gets more hosts than a variable holds', async t => {
   await importing(all, { Name: 'api', Callers: [], Hosts: Array.from({ length: 700 }, (_, i) => `${`h${i}`.padEnd(60, 'x')}.example`) })
   t.equal(await node([cliPath, 'run', '--as', 'job', '--', process.execPath, '-e', calls]), called)
   await importing(all)
-})
-
-t.test('check reports a sidecar of an earlier release', async t => {
-  const problem = /web-sidecar-proxy or its client agent runs an earlier release, so its app resolves imported hosts outside the mesh/
-  t.notMatch((await east.cli('check')).stdout, problem)
-  // Such a sidecar asks for its snapshot without the headers of later features.
-  const [stream] = await once(request(`http://127.0.0.1:${east.ports.http}${internalApi.snapshot('web-sidecar-proxy')}`).end(), 'response')
-  t.teardown(() => stream.destroy())
-  await t.resolves(until('the report', async () => problem.test((await east.cli('check')).stdout)))
 })
 
 t.test('why names the host, and TLS to an HTTP service', async t => {

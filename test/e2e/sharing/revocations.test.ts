@@ -1,4 +1,4 @@
-// The files of two hosts open nothing that was revoked, whichever host lists it, and also after a restore. RELEASED_BIN: 0.4.0.
+// The files of two hosts open nothing that was revoked, whichever host lists it, and also after a restore. OLDER_BIN: 0.4.0.
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
@@ -163,9 +163,9 @@ await t.test('a single file', { skip: needsLinux('further loopback addresses') }
   t.same(await openAt(host), ['host@acme'], 'as it does')
 })
 
-const released = process.env['RELEASED_BIN']
+const released = process.env['OLDER_BIN']
 
-await t.test('an upgraded host', { skip: !released && 'set RELEASED_BIN to the program of 0.4.0' }, async t => {
+await t.test('an upgraded host', { skip: !released && 'set OLDER_BIN to the program of 0.4.0' }, async t => {
   t.teardown(stopHosts)
   const [host, files, [port]] = [hostNamed('vendor', released), directoryOfFiles(''), await freePorts(1)]
   const backup = join(temporaryDirectory('backup'), 'backup.tgz')

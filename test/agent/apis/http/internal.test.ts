@@ -9,6 +9,7 @@ import { createCsr } from '../../../../src/lib/tls/signing-request.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import { ask } from '../../../support/golden-http.ts'
 import { until } from '../../../support/processes.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 
 const agent = await agentWithHttp({ grpc: false })
 t.teardown(() => agent.close())
@@ -32,19 +33,23 @@ function follow(
   return new Promise((resolve, reject) => {
     const lines: SnapshotLine[] = []
     let rest = ''
-    const request = httpRequest(`${agent.url}${internalApi.snapshot(proxyId)}`, { agent: false }, response => {
-      response.setEncoding('utf8')
-      response.on('error', () => undefined)
-      response.on('data', (chunk: string) => {
-        const parts = (rest + chunk).split('\n')
-        rest = parts.pop()!
-        lines.push(...parts.map(line => JSON.parse(line) as SnapshotLine))
-        if (lines.length === parts.length) onOpen?.()
-        if (!done(lines)) return
-        request.destroy()
-        resolve({ lines, type: response.headers['content-type'] })
-      })
-    })
+    const request = httpRequest(
+      `${agent.url}${internalApi.snapshot(proxyId)}`,
+      { agent: false, headers: capabilityHeaders(ownCapabilities) },
+      response => {
+        response.setEncoding('utf8')
+        response.on('error', () => undefined)
+        response.on('data', (chunk: string) => {
+          const parts = (rest + chunk).split('\n')
+          rest = parts.pop()!
+          lines.push(...parts.map(line => JSON.parse(line) as SnapshotLine))
+          if (lines.length === parts.length) onOpen?.()
+          if (!done(lines)) return
+          request.destroy()
+          resolve({ lines, type: response.headers['content-type'] })
+        })
+      },
+    )
     request.on('error', reject)
     request.end()
   })
@@ -108,14 +113,18 @@ t.test('a proxy whose stream ends, or that says that it serves, is looked at at 
     until(status, async () => (await ask(agent.url, 'GET', '/v1/health/checks/gate')).body.toString().includes(`"Status":"${status}"`))
   await becomes('passing')
   const killed = new Promise<void>((resolve, reject) => {
-    const request = httpRequest(`${agent.url}${internalApi.snapshot('gate')}`, { agent: false }, response => {
-      response.on('error', () => undefined)
-      response.once('data', () => {
-        server.close()
-        request.destroy()
-        resolve()
-      })
-    })
+    const request = httpRequest(
+      `${agent.url}${internalApi.snapshot('gate')}`,
+      { agent: false, headers: capabilityHeaders(ownCapabilities) },
+      response => {
+        response.on('error', () => undefined)
+        response.once('data', () => {
+          server.close()
+          request.destroy()
+          resolve()
+        })
+      },
+    )
     request.on('error', reject)
     request.end()
   })
@@ -134,7 +143,7 @@ t.test('closing the server ends the streams', async t => {
   const own = await agentWithHttp({ grpc: false })
   await ask(own.url, 'PUT', '/v1/agent/service/register', {}, JSON.stringify({ Name: 'web', Port: 1, Connect: { SidecarService: {} } }))
   const ended = new Promise<void>(resolve => {
-    httpRequest(`${own.url}${internalApi.snapshot(proxyId)}`, { agent: false }, response => {
+    httpRequest(`${own.url}${internalApi.snapshot(proxyId)}`, { agent: false, headers: capabilityHeaders(ownCapabilities) }, response => {
       response.once('data', () => void own.close())
       response.on('error', () => undefined)
       response.once('close', resolve)

@@ -8,6 +8,7 @@ import { internalApi, proxyNode } from '../../../../src/wire/proxies/internal-ap
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import { call } from '../../../support/processes.ts'
 import { withTokens } from '../../../support/test-tokens.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 
 const agent = await agentWithHttp({ grpc: false })
 t.teardown(() => agent.close())
@@ -36,7 +37,7 @@ const put = (path: string, token: string, body: object = {}) =>
 async function firstSet(node: string, token: string): Promise<SnapshotLine[] | number> {
   const ending = new AbortController()
   const { status, body } = await fetch(`${agent.url}${at(internalApi.snapshot('p1'), node)}`, {
-    headers: { 'X-Consul-Token': token },
+    headers: { 'X-Consul-Token': token, ...capabilityHeaders(ownCapabilities) },
     signal: ending.signal,
   })
   if (status !== 200) return status

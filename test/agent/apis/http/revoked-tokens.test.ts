@@ -4,6 +4,7 @@ import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 import { call } from '../../../support/processes.ts'
 import { withTokens } from '../../../support/test-tokens.ts'
 import { until } from '../../../support/until.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 
 const agent = await agentWithHttp()
 t.teardown(() => agent.close())
@@ -78,7 +79,7 @@ interface Line {
 
 /** A streamed answer: its lines as they come, and whether it has ended. */
 async function stream(path: string, token: string) {
-  const response = await fetch(`${agent.url}${path}`, { headers: { 'X-Consul-Token': token } })
+  const response = await fetch(`${agent.url}${path}`, { headers: { 'X-Consul-Token': token, ...capabilityHeaders(ownCapabilities) } })
   const seen = { status: response.status, text: '', ended: false }
   void (async () => {
     try {

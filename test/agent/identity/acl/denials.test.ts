@@ -10,6 +10,7 @@ import { dnsServerOf } from '../../../support/network/dns-server.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { call } from '../../../support/processes.ts'
 import { askUdp, digQuery } from '../../mesh/dns/client.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 
 const root = '11111111-2222-3333-4444-555555555555'
 const anonymous = '00000000-0000-0000-0000-000000000002'
@@ -82,7 +83,7 @@ t.test('endpoints that the token of a proxy may not see are reported', async t =
   })
   const ending = new AbortController()
   const { status, body } = await fetch(`${agent.url}/v1/internal/isthmus/snapshot/web-sidecar-proxy`, {
-    headers: { 'X-Consul-Token': SecretID! },
+    headers: { 'X-Consul-Token': SecretID!, ...capabilityHeaders(ownCapabilities) },
     signal: ending.signal,
   })
   t.equal(status, 200)

@@ -16,6 +16,7 @@ import { agentWithHttp, type AgentPartsOptions } from '../../../support/scenes/a
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { call } from '../../../support/processes.ts'
 import { root, withTokens } from '../../../support/test-tokens.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 
 const register = 'agent/service/register'
 const sidecarOf = (Name: string, Port: number, more = {}) => ({ Name, Port, Connect: { SidecarService: more } })
@@ -31,7 +32,7 @@ async function scene(t: Test, options: AgentPartsOptions = {}) {
   /** Reads the stream as a proxy does, within the limits of a client agent. */
   const snapshotOf = async (service: string) => {
     const response = await fetch(`${agent.url}/v1/internal/isthmus/snapshot/${service}-sidecar-proxy`, {
-      headers: { 'x-consul-token': root, ...namesHeaders(['?captured']) },
+      headers: { 'x-consul-token': root, ...capabilityHeaders(ownCapabilities), ...namesHeaders(['?captured']) },
     })
     let whole: Resource[] | undefined
     const sizeOf = (each: Resource) => JSON.stringify(each).length

@@ -50,7 +50,7 @@ for (const [what, pem, key] of [
     const { uri, issuer, ...fields } = fieldsOf(pem)
     const ours = leafCertificate({ ...fields, spiffeId: uri, signer: { commonName: issuer, key } })
     t.equal(signedPart(ours), signedPart(pem))
-    t.equal(new X509Certificate(ours).subject, undefined)
+    t.equal(new X509Certificate(ours).subject, '')
   })
 }
 

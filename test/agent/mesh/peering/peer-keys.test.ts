@@ -5,7 +5,7 @@ import { until } from '../../../support/until.ts'
 
 t.test('former keys', async t => {
   const [vendor, acme] = [await startCluster(t, 'vendor'), await startCluster(t, 'acme')]
-  const connect = async (invite: string) => acme.run(`accept ${file(await vendor.run(`invite ${invite}`))} --renew`)
+  const connect = async (invite: string, flags = '--renew') => acme.run(`accept ${file(await vendor.run(`invite ${invite}`))} ${flags}`)
   const offboard = async (name: string) => {
     await vendor.run(`peering offboard --name ${name}`)
     await until('the peering is gone', async () => (await vendor.api('GET', 'peerings')).length === 0)
@@ -18,7 +18,7 @@ t.test('former keys', async t => {
   await offboard('acme')
   t.match(await connect('acme --new-keys'), 'refuses the keys of this host', 'on request they are refused, also after offboarding')
   await offboard('acme')
-  t.match(await connect('other'), 'refuses the keys of this host', 'and under another name')
+  t.match(await connect('other', '--renew --invited-as other'), 'refuses the keys of this host', 'and under another name')
   await acme.run('connect ca rotate')
   t.match(await vendor.run('check'), /failed +other has connected with its former keys/, 'a rotation keeps the former root')
   t.match(await vendor.run('peering forget-copy --name acme'), 'no copy of "acme" is reported')

@@ -147,7 +147,7 @@ void t.test('a peering from token to the end', async t => {
   })
 })
 
-void t.test('a peer that was built anew is taken under its old name with a new token, by either side', async t => {
+void t.test('a peer that was built anew gets its old name with a new token and a confirmation, on either side', async t => {
   const east = await Cluster.start('east')
   const west = await Cluster.start('west')
   const rebuiltEast = await Cluster.start('east')
@@ -163,7 +163,11 @@ void t.test('a peer that was built anew is taken under its old name with a new t
 
   // The acceptor was rebuilt; the dialer redeems a token of the new one.
   await east.stop()
-  await peer(rebuiltEast, west)
+  const confirmAtWest = async () => {
+    await until(() => west.tables.peering('east').value?.hold !== undefined)
+    await west.peerings.update('east', {}, true)
+  }
+  await Promise.all([peer(rebuiltEast, west), confirmAtWest()])
   await until(() => west.tables.trustBundle('east').value?.trustDomain === rebuiltEast.ca.trustDomain)
   await until(() => west.imported('web', 'east').length === 0)
   t.same(west.peerings.read('east').value?.warnings, [])

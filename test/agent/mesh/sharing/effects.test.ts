@@ -16,6 +16,7 @@ import { type ConfigEntryKind, configEntryKinds } from '../../../../src/mesh/con
 import type { ShareTerms } from '../../../../src/mesh/sharing/shares.ts'
 import { accessLines } from '../../../../src/wire/sharing/access-report.ts'
 import { ProxyStream } from '../../../../src/wire/cluster/server-link.ts'
+import { xdsCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 
 async function open(t: Test) {
   const { world, tables, configEntries, decide } = await modelScene()
@@ -139,12 +140,12 @@ t.test('a report says when it is incomplete', async t => {
   t.match(await write('service-router', 'api', { routes: [] }), /incomplete: there are too many/, 'the limit')
 })
 
-const streamOf = (proxyId: string, isEnvoy: boolean, capabilities: string[]) =>
-  ({ node: 'n1', proxyId, isEnvoy, capabilities }) as ProxyStream
+const streamOf = (proxyId: string, isEnvoy: boolean, capabilities: Iterable<string>) =>
+  ({ node: 'n1', proxyId, isEnvoy, capabilities: [...capabilities] }) as ProxyStream
 
 t.test('a write is refused only if it opens a route on which a proxy loses a term', async t => {
   const { share, unshare, write, source, configEntries } = await open(t)
-  let streams = [streamOf('stock-sidecar-proxy', true, ['called-terms'])]
+  let streams = [streamOf('stock-sidecar-proxy', true, xdsCapabilities)]
   configEntries.reviewAccess = written => reviewOpenedAccess(written, { ...source, isTemporary: true }, async () => streams)
   const [route, lost] = [toStock({ pathPrefix: '/' }), /nothing was changed; otherwise the quota for web@east at api is not enforced/]
   await share('api', 'web@east', quota)
@@ -157,9 +158,9 @@ t.test('a write is refused only if it opens a route on which a proxy loses a ter
   await t.resolves(share('stock', 'web@east', { paths: ['/v1'] }), 'a stricter target')
   await t.resolves(unshare('stock', 'web@east'), 'a revocation')
   await t.rejects(share('stock', 'web@east', { replace: true }), lost, 'the share that opens the stored route')
-  streams = [streamOf('gateway', false, ['called-names'])]
-  await t.rejects(share('stock', 'web@east', { replace: true }), /a mesh gateway or its agent runs an earlier release/, 'an older gateway')
-  streams = [streamOf('gateway', true, ['called-terms'])]
+  streams = [streamOf('gateway', false, ['traffic-reports', 'request-overrides'])]
+  await t.rejects(share('stock', 'web@east', { replace: true }), /a mesh gateway or its agent has not been upgraded/, 'an older gateway')
+  streams = [streamOf('gateway', true, xdsCapabilities)]
   await t.resolves(share('stock', 'web@east', { replace: true }), 'an Envoy gateway, which leaves the quota to the target')
 })
 
@@ -170,9 +171,13 @@ t.test('terms that cannot be enforced across a stored route are reported', async
   source.proxies = [streamOf('gateway', true, [])]
   const report = await write('service-router', 'api', toStock({ pathPrefix: '/' }))
   for (const [where, text] of Object.entries({ write: report, list: row('api', 'web')!.Notes!.join() })) {
-    t.match(text, 'the quota for web@east at api is not enforced', `the ${where} names the quota`)
-    t.match(text, 'because a mesh gateway or its agent runs an earlier release', `the ${where} names the proxy`)
+    t.match(
+      text,
+      'the quota for web@east at api cannot be checked at stock, so the calls that go there are refused',
+      `the ${where} names the quota`,
+    )
+    t.match(text, 'because a mesh gateway or its agent has not been upgraded', `the ${where} names the proxy`)
   }
   await unshare('api', 'web@east')
-  t.match(stillPassing(revocation('api', 'web@east'), sharingView(source)), [{ Text: /earlier release/ }], 'unshare fails')
+  t.match(stillPassing(revocation('api', 'web@east'), sharingView(source)), [{ Text: /has not been upgraded/ }], 'unshare fails')
 })

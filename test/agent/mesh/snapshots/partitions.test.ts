@@ -167,9 +167,9 @@ await t.test('entries that name partitions wrongly are refused', async t => {
   })
 })
 
-await t.test('a proxy that knows no partitions gets no certificate in one', async t => {
+await t.test('a proxy in a partition gets no certificate of another', async t => {
   t.match(await a.ask('PUT', '/v1/internal/isthmus/sign/api-sidecar-proxy?node=host', { CSR: '' }), {
     status: 400,
-    text: 'update the proxy',
+    text: 'asked for a certificate of another',
   })
 })

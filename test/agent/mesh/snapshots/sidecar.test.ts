@@ -272,6 +272,7 @@ t.test('a peered upstream has no listener until it is imported, and then is what
     spiffeIds: [serviceId(east, 'dc2', 'api'), meshGatewayId(east, 'dc2')],
     connectTimeoutMs: 5000,
     endpoints: name,
+    portAccess: { origins: [], hosts: [] },
   })
   t.same(health(name), { '192.0.2.1:9443': true, '192.0.2.2:9443': false })
   t.match(valuesOf(resources(), 'roots')['east'], { trustDomain: east, pems: ['east pem'] })

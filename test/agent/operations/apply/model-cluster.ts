@@ -146,6 +146,6 @@ export class ModelCluster {
       this.editImport(target, { add: ['host', ...body['Callers']] }, 'file')
       open.ports[target] = [...elsewhere(open.ports[target]), { node, listen: '127.0.0.1:20000', origins: [] }]
     } else throw new Error(`the model has no route ${route}`)
-    return { Diff: [route], Warnings: [] }
+    return { Diff: [route], Changes: [], Warnings: [] }
   }
 }

@@ -11,7 +11,6 @@ const world = await World.open()
 t.teardown(() => world.close())
 await world.peer('east', east)
 const envoy = [...xdsCapabilities, 'envoy']
-const earlier = [...ownCapabilities].filter(each => each !== 'partner-header' && each !== 'managed-apps')
 
 function problems(names: Iterable<string>): string {
   const heard = [{ capabilities: [{ names: [...names], proxies: [proxyKey('n1', 'api-sidecar-proxy')] }] }]
@@ -22,21 +21,19 @@ t.test('a proxy that lets a forged partner header through is named', async t => 
   const speak = (protocol: string) => world.entry({ kind: 'service-defaults', name: 'api', protocol })
   await world.meshService('api')
   await speak('http')
-  t.equal(problems(earlier), '', 'not for a service without partners')
   await world.exports([{ name: '*', peers: ['east'] }])
-  t.match(problems(earlier), 'forge x-isthmus-partner at api: its proxy on n1')
   t.notMatch(problems(ownCapabilities) + problems(envoy), 'forge')
   await speak('grpc')
   t.match(problems(envoy), 'trailers')
   await speak('tcp')
-  t.equal(problems(earlier), '')
+  t.notMatch(problems(envoy), 'trailers')
 })
 
-t.test('an earlier release is named for an https app, and for a port that refuses web pages', async t => {
+t.test('an Envoy is named for an https app, and for a port that refuses web pages', async t => {
   await world.meshService('api', { config: { isthmus_app_url: 'https://wiki.example' } })
-  t.match(problems(earlier), 'cannot reach its https:// app')
+  t.match(problems(envoy), 'cannot reach its https:// app')
   await world.meshService('api', { upstreams: [Upstream.parse({ destinationName: 'db', config: { isthmus_allowed_origins: [] } })] })
-  t.match(problems(earlier), 'foreign web pages')
+  t.match(problems(envoy), 'foreign web pages')
   t.equal(problems(ownCapabilities), '')
 })
 
@@ -47,6 +44,5 @@ t.test('a proxy that authorizes only the path as sent is named', async t => {
   const permissions = [{ action: 'allow', http: { pathPrefix: '/inbox' } }]
   await world.entry({ kind: 'service-intentions', name: 'api', sources: [{ name: 'web', permissions }] })
   t.match(problems(envoy), /limit paths or methods, but an Envoy .* Destination/)
-  t.match(problems([...ownCapabilities].filter(each => each !== 'request-overrides')), /limit paths or methods, but .* earlier release/)
   t.equal(problems(ownCapabilities), '')
 })

@@ -55,8 +55,7 @@ t.test('a former root is named in its last 30 days', async t => {
 
 t.test('gateways that cannot serve guests are named', async t => {
   t.match(problems({ gateways: 0 }), /^critical .* no mesh gateway is registered/)
-  t.match(problems({ heard: { following: [gateway], envoys: [gateway] } }), /^critical .* on edge is an Envoy/)
-  t.match(problems({ heard: { reports: [{ proxy: gateway, report: {} }] } }), /^critical .* runs an earlier release/)
+  t.match(problems({ heard: { capabilities: [{ names: ['envoy'], proxies: [gateway] }] } }), /^critical .* on edge is an Envoy/)
   t.match(problems({ namesServer: true }), /^critical .* would match a server/)
 })
 

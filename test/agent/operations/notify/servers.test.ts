@@ -7,7 +7,7 @@ import { severalServers } from '../../../support/scenes/several-servers.ts'
 import { startReceiver } from '../../../support/webhook-receiver.ts'
 
 t.test('exactly one server calls a hook', async t => {
-  const callers = (leader: number | undefined, ...hooks: (string[] | undefined)[]) => {
+  const callers = (leader: number | undefined, ...hooks: string[][]) => {
     const all = hooks.map((each, i) => ({ id: String(i), hooks: each }) as ServerRecord)
     const list = () => ({ value: all, index: 0, topics: [] }) as never
     return all.flatMap((own, i) => (isResponsibleFor('notify', { own, leader: all[leader ?? -1], list }) ? i : []))
@@ -15,7 +15,6 @@ t.test('exactly one server calls a hook', async t => {
   t.strictSame(callers(1, ['notify'], ['notify']), [1], 'the leader, if it has the URL')
   t.strictSame(callers(0, ['heartbeat'], ['notify'], ['notify']), [1], 'otherwise the first that has it')
   t.strictSame(callers(undefined, [], ['notify'], ['notify']), [1], 'also without a leader')
-  t.strictSame(callers(0, undefined, ['notify']), [], 'a leader of an earlier release posts by its own rule')
 })
 
 t.test('a server that does not lead posts for the leader', async t => {

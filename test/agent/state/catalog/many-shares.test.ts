@@ -17,6 +17,7 @@ import { call } from '../../../support/processes.ts'
 import { seeded } from '../../../support/seeded.ts'
 import { eventually, until } from '../../../support/until.ts'
 import { hasExpired } from '../../../../src/mesh/sharing/share-state.ts'
+import { capabilityHeaders, ownCapabilities } from '../../../../src/wire/snapshots/proxy-capabilities.ts'
 
 const guests = Array.from({ length: 160 }, (_, i) => `guest-${i}`)
 const { cert } = issue('web')
@@ -49,8 +50,10 @@ async function scene(t: Test) {
       decode: decodeChange,
       onSync: (resources, { revision }) => Object.assign(stream, { resources: new Map(resources), revision }),
     })
-    const request = get(agent.url + internalApi.snapshot('api-sidecar-proxy'), { headers }, response =>
-      response.on('error', () => {}).on('data', (chunk: Buffer) => ((stream.bytes += chunk.length), reader.push(chunk))),
+    const request = get(
+      agent.url + internalApi.snapshot('api-sidecar-proxy'),
+      { headers: { ...capabilityHeaders(ownCapabilities), ...headers } },
+      response => response.on('error', () => {}).on('data', (chunk: Buffer) => ((stream.bytes += chunk.length), reader.push(chunk))),
     )
     t.teardown(() => void request.on('error', () => {}).destroy())
     await until('the first snapshot', async () => stream.revision > 0)

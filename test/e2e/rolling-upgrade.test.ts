@@ -94,6 +94,8 @@ t.test('a pair of hosts upgrades under load', { skip }, async t => {
       `none of ${directions[0]!.done + directions[1]!.done} calls has failed`,
     )
   }
+  // A former proxy runs until its last TCP connection ends.
+  await Promise.all(directions.map(each => each.end()))
   for (const host of [vendor, acme]) await until('check passes', async () => (await host.run('check')).code === 0)
 })
 
@@ -139,7 +141,7 @@ t.test('an older proxy is refused and named, until it is restarted', { skip }, a
   upgrade()
   await west.restartAgent()
   const refusal = 'runs a release before 0.5.0. Upgrade it.'
-  await until('its log has the refusal', async () => west.proxies.get('api')!.log().includes(refusal))
+  await until('the proxies have asked', async () => [...west.proxies.values()].every(each => each.log().includes('answered 409')))
   const { code, stdout } = await west.cli('check')
   t.not(code, 0, 'check fails')
   t.match(stdout, /The sidecar of api on west-1 is refused/, 'and names the proxy')

@@ -58,7 +58,7 @@ export const onSite = {
   async heldAnswer(text: string) {
     held[0]!.write(text)
     await eventually(() => held[0]!.destroyed || held[0]!.bytesRead >= held[0]!.bytesWritten)
-    return String(held[0]!.read())
+    return String(held[0]!.read(held[0]!.readableLength))
   },
   /** Requests a second of 8 connections. */
   async rate(port: number, seconds: number) {

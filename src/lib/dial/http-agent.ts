@@ -3,6 +3,7 @@ import { Agent, ClientRequest, type ClientRequestArgs, type IncomingMessage } fr
 import type { AgentOptions, RequestOptions } from 'node:https'
 import type { Socket } from 'node:net'
 import type { ConnectionOptions, TLSSocket } from 'node:tls'
+import { hideHandshakeBytes } from '../node-internals/handles.ts'
 import { nodeHttps } from '../node-on-demand.ts'
 import { withTrust } from '../tls/tls-trust.ts'
 import { dialer } from './dialer.ts'
@@ -14,12 +15,20 @@ interface CreatesSockets {
   createSocket(request: ClientRequest, options: SocketOptions, done: (error: unknown) => void): void
 }
 
+class OwnRequest extends ClientRequest {
+  override onSocket(...given: [socket: Socket]): void {
+    super.onSocket(...given)
+    const socket = given[0] as TLSSocket | undefined
+    if (socket?.encrypted && socket.bytesRead === 0) hideHandshakeBytes(socket)
+  }
+}
+
 /**
  * Like `http.request`, with the protocol of `options.agent`. An app in this process may have wrapped `http.request`, as OpenTelemetry does.
  * The wrapper would trace the requests of isthmus, and each export of spans would cause the next.
  */
 export function ownRequest(options: RequestOptions, onResponse?: (response: IncomingMessage) => void): ClientRequest {
-  return new ClientRequest({ ...options, protocol: (options.agent as { protocol?: string } | undefined)?.protocol }, onResponse)
+  return new OwnRequest({ ...options, protocol: (options.agent as { protocol?: string } | undefined)?.protocol }, onResponse)
 }
 
 export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agent {

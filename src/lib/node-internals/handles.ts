@@ -33,6 +33,8 @@ export interface StreamHandle extends Handle {
   getsockname?(out: object): number
   setNoDelay?(on: boolean): number
   reset?: Handle['close']
+  /** True if the kernel has unread bytes. */
+  hasPendingRead?(): boolean
   /** TLS only: the handle and the socket below it. */
   _parent?: StreamHandle
   _parentWrap?: { stream?: unknown }
@@ -62,6 +64,17 @@ export function handleOfDescriptor(fd: number): Handle {
 /** Sets the blocking mode of a standard stream. Does nothing in a worker thread, whose standard streams have no handle. */
 export function setBlocking(stream: object, on: boolean): void {
   streamHandleOf(stream)?.setBlocking?.(on)
+}
+
+/**
+ * Node fails an HTTP request whose socket has unread bytes, so that no stale response is taken for its own. Call this right after a new TLS
+ * socket was assigned to a request: its unread bytes are only the server's handshake. Node's check runs in the next tick.
+ */
+export function hideHandshakeBytes(socket: object): void {
+  const handle = streamHandleOf(socket)
+  if (handle === undefined) return
+  handle.hasPendingRead = () => false
+  process.nextTick(() => delete handle.hasPendingRead)
 }
 
 /**

@@ -195,7 +195,7 @@ export class OpenPort implements EdgePort {
     // KiB if the TLS socket reads the ClientHello itself, but only the size of the ClientHello if it was read beforehand.
     raw.once('readable', () => {
       if (raw.destroyed || raw.readableLength === 0) return void raw.destroy()
-      const first = raw.read() as Buffer
+      const first = raw.read(raw.readableLength) as Buffer
       raw.unshift(first)
       this.#owner.balancers.diagnose(raw, first)
       this.#connections.delete(raw)

@@ -309,7 +309,7 @@ export class TlsServer<C extends Accepted> {
 
 /** The bytes that have arrived so far. They stay unread. */
 function peek(raw: Socket): Buffer {
-  const received = (raw.read() as Buffer | null) ?? Buffer.alloc(0)
+  const received = (raw.read(raw.readableLength) as Buffer | null) ?? Buffer.alloc(0)
   raw.unshift(received)
   return received
 }

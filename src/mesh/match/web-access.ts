@@ -24,6 +24,8 @@ interface Request {
   readonly method: string
   readonly path: string
   readonly authority?: string | undefined
+  /** True if an HTTP/1.1 request spells its header `host`, which no browser does. */
+  readonly hasLowerCaseHost?: boolean
   get(name: string): string | undefined
 }
 
@@ -106,8 +108,8 @@ function isOwnSite(host: string, { peer, sites }: CalledPartner): boolean {
  */
 function isFromBrowser(request: Request): boolean {
   if (request.get('sec-fetch-site') !== undefined || request.get('origin') !== undefined) return true
-  // Node's fetch sends this header alone.
-  if (request.get('sec-fetch-mode') !== undefined) return false
+  // Node's fetch sends Sec-Fetch-Mode alone, or since Node 26, no Fetch Metadata to an insecure origin.
+  if (request.get('sec-fetch-mode') !== undefined || (request.hasLowerCaseHost && request.get('accept-language') === '*')) return false
   if (request.get('accept-language') !== undefined && request.get('accept-encoding') !== undefined) return true
   const agent = request.get('user-agent') ?? ''
   return agent.startsWith('Mozilla/') && !agent.includes('PowerShell/')

@@ -71,6 +71,10 @@ export class Fields {
     this.flat = undefined
   }
 
+  get hasLowerCaseHost(): boolean {
+    return this.hostLine >= 0 && this.text[this.table[this.hostLine * 4 + 1]! - 'host'.length] === 'h'
+  }
+
   /** The fields to forward, as a list of lower-case names and values in turn. Built on demand. */
   get headers(): string[] {
     if (this.flat !== undefined) return this.flat

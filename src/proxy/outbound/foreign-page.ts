@@ -31,7 +31,7 @@ export class PageGuard {
     this.#sites = undefined
   }
 
-  /** `isByName` is true if the client has dialled a virtual address instead of the upstream's port. */
+  /** `isByName` is false if the client has connected to the upstream's port. */
   refusal(head: Parameters<typeof foreignOrigin>[0], upstream: UpstreamResource | undefined, isByName: boolean): Refused | undefined {
     const access = (isByName ? upstream?.nameAccess : upstream?.portAccess) ?? upstream?.webAccess
     if (upstream === undefined || (access === undefined && !this.#plan?.self.isManaged)) return undefined

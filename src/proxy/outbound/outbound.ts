@@ -341,7 +341,7 @@ export class Outbound {
       countConnection?.(via)
       keepAlive(socket)
       if (dialled === undefined || !isHttpLike(protocol) || !splitHostPort(dialled))
-        return connections.add(socket, server().serve(socket, dialled !== undefined))
+        return connections.add(socket, server().serve(socket, dialled !== undefined || via === 'memory'))
       const serveBy = (router: () => Router) => this.#serverFor(planned, router).serve(socket, true)
       connections.add(socket, this.#addressClients.add(socket, dialled, open, serveBy))
     }

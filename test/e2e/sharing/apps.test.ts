@@ -193,6 +193,10 @@ await t.test('the refusal of a login by form post advises a command that admits 
   t.equal((await post('/sso/callback')).status, 403, 'the path is removed with the origins')
 })
 
+await t.test("Node's fetch is no web page, also under a name that is not loopback", async t => {
+  t.equal((await fetch(`http://0.0.0.0:${apiPort}/`)).status, 200)
+})
+
 await t.test('check names the Node to install only if this one crashes on certificates', async t => {
   t.equal((await acme.run('check')).stdout.includes('install Node 26.15.1'), crashesOnCurves(process.version))
 })

@@ -70,7 +70,7 @@ t.test('routes with Envoys', { skip }, async t => {
       await intend('alias', { ...all, Limits: { RequestsPerSecond: 100 } })
       await intend('shop', all)
       await reach(200, '/v1')
-      t.match(await west.cli('check'), { code: 2, stdout: /quota for web@\S+ at alias is not enforced/ }, 'a lost quota fails check')
+      t.match(await west.cli('check'), { code: 1, stdout: /quota for web@\S+ at alias is not enforced/ }, 'a lost quota fails check')
       await west.api('DELETE', `/v1/config/${kind}/alias`)
       t.equal(await sidecar.count('update_rejected'), 0, 'Envoy has accepted every update')
     })

@@ -13,11 +13,12 @@ void t.test('an Envoy refuses what is not imported, and drains what was open', {
   const scene = await startTwoClusters()
   t.teardown(() => scene.stop())
   // The cluster with the Envoys takes the place of east.
-  await scene.west.api('DELETE', '/v1/peering/partner-east')
+  await scene.west.cli('peering', 'offboard', '--name', 'partner-east')
   await until('the peering is gone', async () => (await scene.west.api('GET', '/v1/peering/partner-east', undefined, true)).status === 404)
   const host = await startHost(t, 'north')
   const north = host.cluster
   await peer({ east: north, west: scene.west })
+  await scene.export(['api', 'db'])
   await Promise.all(['api', 'db'].map(name => scene.allow('*', name)))
   const [api, db, edge, edgePort] = (await freePorts(4)) as [number, number, number, number]
   const write = (entry: object) => north.api('PUT', '/v1/config', entry)

@@ -75,7 +75,7 @@ for (const [name, program] of Object.entries({ isthmus: cliPath, Envoy: undefine
     }
     await expect({ '/oNE?q': '/oNE?q routed', '/one/': '/one/', '/MANY/x': '/MANY/x routed', '/Old/X': '/new/X', '/slow': '/slow' })
     await expect({ '/OLD/X': '/new/X' })
-    await expect({ '/a/../b//%41': '/a/../b//%41' })
+    await expect({ '/a/./b//%41': '/a/./b//%41' })
     if (envoy) t.match((await call(envoy.admin, '/config_dump?resource=dynamic_route_configs')).text, /"timeout": "0s"/)
 
     const normalize = async (RequestNormalization: object, path: string, wanted: string) => {

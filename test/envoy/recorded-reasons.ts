@@ -17,6 +17,9 @@ const lacking = undefined
 const passing = /tcp_proxy|\.cluster-one\.external\.dc2\.consul$|^mesh_gateway_local(?:\.default|_peered\.api\.default\.default\.dc2)$/
 
 export const reasons: Record<string, Row[]> = {
+  'A shared app on loopback must not take partners for local clients.': [
+    [/ cluster\[local_app\]\.upstream_bind_config\.source_address\./, lacking, /^(?:127\.0\.0\.6|0)$/],
+  ],
   'A caller of a peer that no intention names is denied, also where the default allows.': [
     [/^01 (?:api|db)-sidecar .*\.decision\[(?:dc2\/gateway for )?dc1\/web/, 'allow', 'deny'],
     [/^0[123] (?:api|db)-sidecar .*\.decision\[(?:dc2\/gateway for )?dc1\/job/, 'allow', 'deny'],

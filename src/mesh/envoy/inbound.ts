@@ -6,7 +6,7 @@ import { refusalLogs } from './access-logs.ts'
 import { Callers } from './callers.ts'
 import { partnerSource, appCluster } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
-import { httpManager, readsOriginalDestination, tcpProxy } from './filters.ts'
+import { httpManager, readsOriginalDestination, readsServerName, tcpProxy } from './filters.ts'
 import { balanced, listenerAt, type Json } from './forms.ts'
 import { guarded, readEscapeHatch } from './escape-hatches.ts'
 import { checkedAt, closingOnRevocation } from './revocations.ts'
@@ -45,22 +45,32 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
     filter_chain_match: { destination_port: self.app!.port },
     filters: [tcpProxy(self, 'permissive_public_listener', cluster)],
   })
+  // The server name tells which name a partner has called. A plaintext caller may wait for the app's greeting, so it is not inspected.
+  const appPort = { destination_port_range: { start: self.app!.port, end: self.app!.port + 1 } }
+  const isPlaintext = self.transparent?.isPermissive && self.app!.port !== self.listen.port
+  const inspectors = plan.calledNames.size > 0 ? [{ ...readsServerName, filter_disabled: isPlaintext ? appPort : undefined }] : []
+  const listenerFilters = [...(self.transparent ? [readsOriginalDestination] : []), ...inspectors]
   const usual = () =>
     listenerAt('public_listener', self.listen, {
       filter_chains: [
         ...(self.refusesCallers ? refusing(chain(), plan.l7) : [chain()]),
         ...(self.transparent?.isPermissive && ![0, self.listen.port].includes(self.app!.port) ? [plaintext()] : []),
       ],
-      listener_filters: self.transparent && [readsOriginalDestination],
+      listener_filters: listenerFilters.length > 0 ? listenerFilters : undefined,
       traffic_direction: 'INBOUND',
       access_log: refusalLogs(self),
       ...balanced(isBalanced),
     })
   const own = readEscapeHatch(into, 'envoy_public_listener_json', publicListenerJson, 'listener')
-  if (own) into.add('listener', own['name'] as string, () => guarded(own, callers.guards()), callers.from)
+  if (own) into.add('listener', own['name'] as string, () => withInspectors(guarded(own, callers.guards()), inspectors), callers.from)
   else if (publicListenerJson === undefined) into.add('listener', listenerAt('public_listener', self.listen, {}).name, usual, callers.from)
   addExposed(into, self, self.expose)
   if (self.exposedChecks) addExposed(into, self, self.exposedChecks.paths, self.exposedChecks.sources)
+}
+
+function withInspectors(listener: Json, inspectors: readonly Json[]): Json {
+  if (inspectors.length === 0) return listener
+  return { ...listener, listener_filters: [...((listener['listener_filters'] ?? []) as Json[]), ...inspectors] }
 }
 
 /**

@@ -31,7 +31,7 @@ export function limitsOfCaller({ authorizer, self }: SidecarPlan, caller: Princi
 
 /**
  * The first route of `RateLimits` that matches a request replaces the limit of the instance. If the forms of its path lead to different
- * limits, the lowest applies.
+ * limits, the lowest applies, and of equal ones, that of a route.
  */
 export function compileServiceLimits({ service, rateLimits }: Self): (request: HttpFacts | undefined) => CallLimit | undefined {
   const { routes = [], ...quota } = rateLimits?.instanceLevel ?? {}
@@ -47,7 +47,8 @@ export function compileServiceLimits({ service, rateLimits }: Self): (request: H
   return request => {
     const path = request && judgePath(request.path)
     if (!request || !path) return ofInstance
-    const limits = matcher.matchesByForm(request, path).map(route => ofRoutes[route] ?? ofInstance)
+    const matched = matcher.matchesByForm(request, path).map(route => ofRoutes[route])
+    const limits = [...matched.filter(each => each !== undefined), ...(matched.includes(undefined) ? [ofInstance] : [])]
     return limits.reduce((lowest, each) => (rateOf(each) < rateOf(lowest) ? each : lowest))
   }
 }

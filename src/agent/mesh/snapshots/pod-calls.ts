@@ -238,7 +238,7 @@ function addPods(id: string, kind: 'pod' | 'port', pods: readonly RouteEndpoint[
     id,
     service,
     partition: source.partition,
-    sni: podSni(port, kind, sni),
+    sni: port === 0 ? sni : podSni(port, kind, sni),
     protocol: isFurther ? 'tcp' : builder.read(source.protocol(service)),
     endpoints,
   }

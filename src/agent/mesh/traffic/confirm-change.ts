@@ -237,7 +237,9 @@ function described(
   tables: Tables,
   by: Authorizer,
 ): Unconfirmed {
-  const lacking = ['unable', 'down', 'stopped', 'staleCache'].includes(reason) ? 'maybe' : kind === 'mesh-gateway' ? 'gateway' : 'sidecar'
+  // A refused release fails every revocation, as a gateway does, even one that the gateways enforce.
+  const isDecisive = kind === 'mesh-gateway' || reason === 'tooOld'
+  const lacking = ['unable', 'down', 'stopped', 'staleCache'].includes(reason) ? 'maybe' : isDecisive ? 'gateway' : 'sidecar'
   const registered = tables.serviceOf(node, proxyId)
   const [text, step, command] = reasons[reason](node, shellWord(registered?.proxy.destinationServiceId || proxyId))
   if (!by.allows('service', 'read', service) || !by.allows('node', 'read', node))

@@ -63,9 +63,7 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
     t.notMatch(await acme.shell('curl -sm5 localhost:9001/v1 || true'), 'vendor for', 'the revoked share stays revoked')
     await acme.isthmus('import api@vendor --listen 9000')
     const fromPage = await acme.shell('curl -s -d x -H "Origin: https://app.example" localhost:9000/v1')
-    // The first release that stated its version was also the first whose ports refused web pages.
-    const expected = 'Version' in JSON.parse(recording) ? /--allow-origin/ : /^vendor for acme$/
-    t.match(fromPage, expected, 'an existing port treats web pages as before, also after a repeated import')
+    t.match(fromPage, /--allow-origin/, 'an existing port refuses web pages, also after a repeated import')
     t.match(await vendor.isthmus('status'), /api +http:\/\/(127.0.0.1|localhost):8080/, 'an existing app has its address')
 
     await vendor.isthmus('import db@acme --listen 10.7.0.1:9005')

@@ -206,8 +206,13 @@ t.test('three clusters, of which two have the same datacenter name and export th
     await reaches(c, 'b', '')
     await reaches(b, 'c', 'TERMINATED')
     // The names of a and b are swapped.
-    await peer(c, 'b', a, 'c')
-    await peer(b, 'c', c, 'a')
+    const confirm = (cluster: ClusterProcess, name: string) =>
+      until(`${name} is confirmed or needs no confirmation`, async () => {
+        await cluster.api('PUT', `/v1/isthmus/partners/${name}`, { Inherit: true }, true)
+        return (await seen(cluster, name))?.State === 'ACTIVE'
+      })
+    await Promise.all([peer(c, 'b', a, 'c'), confirm(c, 'b'), confirm(a, 'c')])
+    await Promise.all([peer(b, 'c', c, 'a'), confirm(b, 'c'), confirm(c, 'a')])
     await has(c, 'web', 'b', '10.1.0.1')
     await has(c, 'web', 'a', '10.2.0.1')
     for (const name of ['a', 'b']) t.same((await seen(c, name))?.warnings ?? [], [])

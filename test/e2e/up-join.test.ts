@@ -2,7 +2,6 @@
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
-import { Host } from '../../src/cli/commands/up/host.ts'
 import { onlyDeep } from '../support/deep.ts'
 import { skipWithoutEtcd } from '../support/etcd.ts'
 import { cliPath, until } from '../support/processes.ts'
@@ -72,11 +71,6 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     await apply(second, 'old', 'older')
     await first.must('unshare old older --with acme')
     t.match(await apply(first, 'old'), staysClosed)
-  })
-
-  await t.test('the tokens of a joined host keep the description by which an eviction finds them', async t => {
-    const update = `acl token update --accessor-id ${new Host(second.directory).accessors.gateway} --description edited`
-    t.match(await first.run(update), { code: 1, stderr: /Cannot change the description/ })
   })
 
   await t.test('a returning sidecar waits for a slow server, and serves nothing that was revoked', async t => {

@@ -202,7 +202,7 @@ t.test('enforce warns of the pods that have not been restarted', async t => {
   slices.podChanged(path)
   await gone('plaintext-allowed')
   addPod('shop', 'api', { port: 8080, routesByPort: undefined }).setReady(true)
-  t.match((await problem('plaintext-allowed')).text, /sidecar of an earlier release.*127.0.0.1/)
+  t.match((await problem('plaintext-allowed')).text, /outdated sidecar: api-1/)
 })
 
 t.test('a closed port and a lost drain are events and warnings', async t => {

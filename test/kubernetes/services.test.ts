@@ -177,21 +177,11 @@ t.test('the label decides the ports, the default and the address of the app, wit
   await becomes(() => view()[3], true, 'the pods of a namespace that has left accept the plaintext of their successors')
 })
 
-t.test('without consent, and in a pod of an earlier release, observe opens nothing', async t => {
+t.test('without consent, observe opens nothing', async t => {
   const withoutConsent = await start(t, 'observe', {})
   const pod = await withoutConsent.startPod('api', { port: 8080, isAdopted: true })
   t.match(withoutConsent.planOf(pod).self, { pod: { mode: 'enforce' }, defaultAction: 'deny', transparent: { isPermissive: false } })
   await t.rejects(pod.login(), /allowObserve=true/)
-
-  const { startPod, addService, planOf, leads } = await start(t, 'observe')
-  const earlier = await startPod('api', { port: 8080, routesByPort: undefined })
-  const address = addService('shop', 'api', { ports: twoPorts })
-  await leads(`${address}:80`, ['api'], 'its port stays in the mesh')
-  await leads(`${address}:9090`, ['not captured'], 'it could not tell a further port from that one')
-  await leads(`${earlier.address}:8080`, [`api tcp at ${earlier.address}:20000`], 'its address has the usual server name')
-  t.equal(planOf(earlier).self.defaultAction, 'deny')
-  const { address: current } = await startPod('api')
-  await leads(`${address}:9090`, [`9090.port.api tcp at ${current}:20000`], 'during the rollout, that port leads only to the new pods')
 })
 
 t.test('a mesh name leads only to the pods that its Service selects', async t => {

@@ -204,8 +204,8 @@ export class ClusterProcess {
     return { code, stdout: Buffer.concat(out).toString(), stderr: Buffer.concat(err).toString() }
   }
 
-  /** Starts `isthmus sidecar`, `gateway` or `run`; resolves when its admin server reports ready. */
-  async proxy(name: string, command: 'sidecar' | 'gateway' | 'run', ...args: string[]): Promise<Running> {
+  /** Starts `isthmus sidecar` or `gateway`; resolves when its admin server reports ready. */
+  async proxy(name: string, command: 'sidecar' | 'gateway', ...args: string[]): Promise<Running> {
     const [admin] = (await freePorts(1)) as [number]
     const own = ['--admin', `127.0.0.1:${admin}`, '--pid-file', this.#pidFile(name)]
     const running = start(process.execPath, [this.#program, command, ...own, ...args], {

@@ -4,7 +4,7 @@ import { createServer, type Server } from 'node:http'
 import t from 'tap'
 import { canListen } from '../../../src/registration/service-file.ts'
 import { freePorts } from '../../support/free-ports.ts'
-import { call, ClusterProcess, until } from '../../support/processes.ts'
+import { call, cliPath, ClusterProcess, start, until } from '../../support/processes.ts'
 import { registerWeb } from '../../support/scenes/two-clusters.ts'
 
 if (!(await canListen('::1', 0))) {
@@ -54,7 +54,9 @@ await t.test('calls, the default check and an exposed path reach an app that is 
 
 await t.test('the app of isthmus run may listen on ::1', async t => {
   const app = `require('node:http').createServer((_, response) => response.end('child')).listen(${appPort('child')}, '::1')`
-  await cluster.proxy('child', 'run', '--as', 'child', '--port', String(appPort('child')), '--', process.execPath, '-e', app)
+  const flags = ['--as', 'child', '--port', String(appPort('child')), '--http-addr', `127.0.0.1:${cluster.ports.http}`]
+  const running = start(process.execPath, [cliPath, 'run', ...flags, '--', process.execPath, '-e', app])
+  t.teardown(() => running.stop())
   t.ok(await until('the app answers', async () => (await call(upstreamPort('child'), '/')).text === 'child'))
 })
 

@@ -53,6 +53,7 @@ const verdict = async (path: string) =>
 
 // Other callers keep the exports in place, so that only intentions can refuse a call.
 await share(['api'], [other, 'other@acme'])
+await west.api('PUT', '/v1/config', loginProvider)
 
 const routings = {
   'service-router': { Routes: [{ Match: { HTTP: { PathPrefix: '/' } }, Destination: { Service: 'api_v2' } }] },
@@ -81,7 +82,6 @@ for (const [kind, fields] of Object.entries(routings))
     await west.api('DELETE', `/v1/config/${kind}/api`)
   })
 
-await west.api('PUT', '/v1/config', loginProvider)
 const intend = (terms: object, JWT?: object) => {
   const Sources = [...partners, other, 'other@acme']
     .map(each => each.split('@'))

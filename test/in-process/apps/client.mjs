@@ -8,6 +8,7 @@ import { WebSocket } from 'ws'
 import { greeter } from './greeter.mjs'
 
 const hosts = JSON.parse(process.argv[2])
+const isLocal = hosts.express[1].includes('.virtual.consul')
 const text = 'ünïcode '.repeat(50_000)
 const post = { method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify({ text }) }
 const clients = {
@@ -21,7 +22,7 @@ const clients = {
 for (const name of ['express', 'fastify', 'nest']) {
   for (const [client, call] of Object.entries(clients)) {
     const answers = await Promise.all(hosts[name].map(host => call(`http://${host}`)))
-    console.log(`${client} to ${name}: ${answers.every(each => each.app === name && each.from === '127.0.0.1' && each.text === text)}`)
+    console.log(`${client} to ${name}: ${answers.every(each => each.app === name && (each.from === '127.0.0.1') === isLocal && each.text === text)}`)
   }
 }
 

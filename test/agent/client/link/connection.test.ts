@@ -75,7 +75,7 @@ t.test('an agent keeps the highest generation, refuses a server of a lower one a
   t.notMatch(next.log.join(), /replaced/)
 })
 
-t.test('a server of a version without generations is refused only by an agent that has seen one', async t => {
+t.test('a server that refuses the greeting is not used', async t => {
   const { ca, connect } = await scene(t)
   const { certPem: cert, privateKeyPem: key } = await ca.issueServerCertificate()
   const http2 = createHttp2Server()
@@ -89,8 +89,7 @@ t.test('a server of a version without generations is refused only by an agent th
   t.teardown(() => tls.close())
   await new Promise<void>(resolve => tls.listen(0, '127.0.0.1', resolve))
   const address = { host: '127.0.0.1', port: (tls.address() as AddressInfo).port }
-  t.equal((await connect(() => [address])).connection.isUp, true)
-  t.equal((await connect(() => [address], 5)).connection.isUp, false)
+  t.equal((await connect(() => [address])).connection.isUp, false)
 })
 
 t.test('an agent is cut off only if no server accepts a TCP connection', async t => {

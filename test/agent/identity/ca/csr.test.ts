@@ -45,7 +45,7 @@ void t.test("a leaf is signed for the requester's key and URI and nothing else",
     const certificate = new X509Certificate(signed.certPem)
     t.ok(verifies(dir, root, signed.certPem), what)
     t.same(certificate.ca, false, `${what}: the leaf is not a CA`)
-    t.same(certificate.subject, undefined, `${what}: the leaf has no subject`)
+    t.same(certificate.subject, '', `${what}: the leaf has no subject`)
     t.same(certificate.subjectAltName, `URI:${apiId}`, `${what}: the URI is the only alternative name`)
     t.same(signed.uri, apiId, `${what}: the result names the URI`)
     t.ok(certificate.publicKey.equals(createPublicKey(readFileSync(request.keyPath))))

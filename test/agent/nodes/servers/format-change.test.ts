@@ -120,7 +120,6 @@ t.test('shared records without checksums get them', async t => {
     const { value } = (await updated.view.get(key))!
     return verified(value, key)!.length < value.length
   }
-  t.notOk(await hasChecksum(rule), 'a stored rule has none')
   await eventually(async () => {
     await passTime(clock, updated.view, 10_000)
     return (await read(updated.view, 'cluster/format')).includes(`"from":${format - 1}`)

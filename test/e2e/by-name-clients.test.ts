@@ -72,7 +72,9 @@ await t.test('clients', { skip }, async t => {
     await until('the agent runs', () => sh(site, `${isthmus} join-token create --service ${services} > ${host.directory}/enrol; echo done`))
   }
   serve(west, 'gateway', `${isthmus} gateway --address ${west.address}:8443`)
-  for (const [name, flags] of Object.entries({ api: '8080 --protocol http', db: '5432', cache: '6379' }))
+  // These databases admit only local clients.
+  const asLocal = '--source-address 127.0.0.1'
+  for (const [name, flags] of Object.entries({ api: '8080 --protocol http', db: `5432 ${asLocal}`, cache: `6379 ${asLocal}` }))
     serve(apps, name, `${isthmus} sidecar --join enrol --as ${name} --port ${flags}`)
   await sh(west, `${isthmus} peering generate-token --name east > token; ${isthmus} share api db cache --with web@east,other@east`)
   await sh(east, `${isthmus} peering establish --name west --peering-token @${west.directory}/token`)

@@ -201,18 +201,18 @@ t.test('three clusters, of which two have the same datacenter name and export th
     t.equal((await seen(c, 'b'))?.State, 'ACTIVE')
   })
 
-  await t.test('a name that was removed serves another cluster', async t => {
+  await t.test('a name that was removed serves another cluster once it is confirmed', async t => {
     await c.api('DELETE', '/v1/peering/b')
     await reaches(c, 'b', '')
     await reaches(b, 'c', 'TERMINATED')
     // The names of a and b are swapped.
-    const confirm = (cluster: ClusterProcess, name: string) =>
-      until(`${name} is confirmed or needs no confirmation`, async () => {
-        await cluster.api('PUT', `/v1/isthmus/partners/${name}`, { Inherit: true }, true)
-        return (await seen(cluster, name))?.State === 'ACTIVE'
-      })
-    await Promise.all([peer(c, 'b', a, 'c'), confirm(c, 'b'), confirm(a, 'c')])
-    await Promise.all([peer(b, 'c', c, 'a'), confirm(b, 'c'), confirm(c, 'a')])
+    await establish(a, 'c', await tokenOf(c, 'b'))
+    await establish(c, 'a', await tokenOf(b, 'c'))
+    await until('both are held', async () => (await c.cli('peering', 'list')).stdout.match(/\(held\)/g)?.length === 2)
+    await until('both names are confirmed', async () => {
+      for (const name of ['a', 'b']) await c.api('PUT', `/v1/isthmus/partners/${name}`, { Inherit: true }, true)
+      return (await c.api('GET', '/v1/health/service/web?peer=b')).text.includes('10.1.0.1')
+    })
     await has(c, 'web', 'b', '10.1.0.1')
     await has(c, 'web', 'a', '10.2.0.1')
     for (const name of ['a', 'b']) t.same((await seen(c, name))?.warnings ?? [], [])

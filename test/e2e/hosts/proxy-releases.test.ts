@@ -55,7 +55,7 @@ t.test('an older proxy is refused, and named by check and by a revocation', asyn
   t.ok(await checkFails(/sidecar of db on host is refused[^]*runs a release before 0.5.0/), 'check names it')
   const { code, stdout, stderr } = await server.cli('unshare', 'db', '--with', 'web@east')
   t.not(code, 0, 'the revocation fails')
-  t.match(stdout + stderr, /db-sidecar-proxy.*is refused[^]*runs a release before 0.5.0/, 'and names the proxy')
+  t.match(stdout + stderr, /sidecar of db on host is refused.*runs a release before 0.5.0/, 'and names the proxy')
   t.notMatch((await server.cli('share', '--format', 'json')).stdout, '"active"', 'although it is stored')
 })
 

@@ -77,7 +77,7 @@ await t.test("foreign web pages cannot use a sidecar's upstream to a peer", asyn
   t.equal(await post(partner!.api, 'https://shop.example', { 'x-forwarded-for': '192.0.2.1' }), 403, 'also with a forwarding header')
   t.equal(await post(partner!.front, 'https://shop.example', { host: 'shop.example' }), 200, 'an allowed site passes behind its web server')
   t.equal(await post(local!.api, 'https://shop.example'), 200, 'a local upstream is not restricted')
-  await east.proxy('flag', 'sidecar', '--as', 'web', '--port', '10', '--upstream', `api@${westName}:${flagPort}`)
+  await east.proxy('flag', 'sidecar', '--as', 'web', '--port', '10', '--node', 'other', '--upstream', `api@${westName}:${flagPort}`)
   await seenAt(flagPort)
   t.equal(await post(flagPort, 'https://shop.example'), 403, 'the port of --upstream refuses the page too')
 })

@@ -102,8 +102,8 @@ const routingsWithTerms = {
 for (const [at, [kind, fields]] of Object.entries(routingsWithTerms).entries())
   await t.test(`the JWT and the quota of a share hold across a ${kind}`, async t => {
     await intend({ Action: 'allow' })
-    await share(['api_v2'], partners, { Replace: true })
     await write(kind, 'api', fields)
+    await share(['api_v2'], partners, { Replace: true })
     await reach('api_v2')
     await intend({ Action: 'allow' }, requiresLogin)
     t.equal(await statuses('/v1'), '403,403', 'the entry requires a token')

@@ -22,7 +22,9 @@ const clients = {
 for (const name of ['express', 'fastify', 'nest']) {
   for (const [client, call] of Object.entries(clients)) {
     const answers = await Promise.all(hosts[name].map(host => call(`http://${host}`)))
-    console.log(`${client} to ${name}: ${answers.every(each => each.app === name && (each.from === '127.0.0.1') === isLocal && each.text === text)}`)
+    console.log(
+      `${client} to ${name}: ${answers.every(each => each.app === name && (each.from === '127.0.0.1') === isLocal && each.text === text)}`,
+    )
   }
 }
 

@@ -7,7 +7,7 @@ echo '<!doctype html><body><script type="module" src="/main.js"></script>' >site
 echo 'document.body.textContent = "first version"' >site/main.js
 echo '::1 localhost' >app-0/hosts
 on app-0 "$apps/vite/node_modules/.bin/vite" site &>vite.log </dev/null &
-sidecar app-0 site --port 5173 --protocol http
+sidecar app-0 site --port 5173 --protocol http --source-address ::1
 
 isthmus west share site --with billing@east --host-header localhost
 isthmus east import site@west --for billing --host site.west.example

@@ -211,6 +211,6 @@ function staleCallers({ service, to }: { service: string; to: { peer?: string | 
 
 function leftoversOf(peer: string, rules: AccessRules): OpenAccess[] {
   if (!rules.isExported('*', { peer }) && !rulesOf(rules.intentions).some(each => each.source.peer === peer)) return []
-  const Text = `the exports and intentions for ${peer} stay, and apply to the next peering of that name.`
+  const Text = `the exports and intentions for ${peer} stay, and apply again if that partner returns.`
   return [{ Text, ...advise('To end it', ['isthmus', 'peering', 'offboard', '--name', peer]) }]
 }

@@ -52,6 +52,8 @@ export async function resolveApp(
     throw refusal(
       'The app would take the partner for a local client: avoiding that needs Linux and an IPv4 network address. If the app requires credentials from local clients too, add: --source-address 127.0.0.1',
     )
+  if (sourceAddress === '::1')
+    throw refusal('An app of --app must listen on IPv4. Let it listen on 127.0.0.1, and omit the source address.')
   if (request.ca && scheme !== 'https') throw refusal('A CA needs an app at an https:// address.')
   if (request.serverName && scheme !== 'https') throw refusal('A server name needs an app at an https:// address.')
   const kept = before && scheme === 'https' && registeredUrl(before)?.host === host ? registeredTrust(before) : {}

@@ -69,7 +69,7 @@ function ofName({ stored, scene }: Link): Found | undefined {
     kind: 'peer-misnamed',
     severity: isOther ? 'critical' : 'warning',
     text: `The cluster that has accepted the invitation of ${name} calls itself ${stated}${isOther ? ', which is another partner' : ''}. It has the access of ${name}, and its services pass for those of ${name}.`,
-    advice: advised`If it is the right one: ${isthmus`peering update --name ${name} --calls-itself=${stated}`}; otherwise send ${name} a new invitation: ${isthmus`invite ${name} --renew`}`,
+    advice: advised`If it is the right one: ${isthmus`peering update --name ${name} --calls-itself=${stated}`}; otherwise end its access with ${isthmus`peering delete --name ${name}`}, and send ${name} a new invitation: ${isthmus`invite ${name} --renew`}`,
   }
 }
 
@@ -140,7 +140,10 @@ function whyAway(link: Link): Pick<Found, 'text' | 'advice'> {
       advised`To reconnect, ${renewal(link)}`,
     )
   if (refusal === 'secret')
-    return away('It refuses the secret of this server, as after a restore of an older backup.', advised`To reconnect, ${renewal(link)}`)
+    return away(
+      "It refuses the secret of this server, as after a restore of an older backup, or if another cluster has taken this one's place.",
+      advised`To reconnect, ${renewal(link)}`,
+    )
   const ifStolen = 'If the other one is not yours, tell the partner, and run: isthmus replace-keys'
   if (refusal === 'duplicate')
     return away(

@@ -130,14 +130,22 @@ export async function accept(
   })
   printWarnings(call, Warnings, Commands)
   if (OtherName) return `The invitation is accepted, as a second name for ${OtherName}.\nNext: isthmus status ${name}`
-  const unconnected = `The invitation is accepted, but ${name} is not connected yet. To find the cause: isthmus check`
-  if (IsHeld || !(await poll(async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE')))) return unconnected
+  const isActive = async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE')
+  if (IsHeld || !(await poll(isActive))) return unconnectedText(client, name)
   const { own, partner, isConnected } = await demandAcceptedKeys(client, name)
-  if (!isConnected) return unconnected
+  if (!isConnected) return unconnectedText(client, name)
   const connected = `Connected to ${name}.`
   if (renew && (await hasAccess(client, name).catch(() => false))) return `${connected}\nNext: isthmus status ${name}`
   const use = isKubernetesBuild(own) ? '--for YOUR_SERVICE' : '--listen PORT'
   return `${connected}\nNext: isthmus import SERVICE@${name} ${use}\n  or: ${shareStep(name, own, partner)}`
+}
+
+async function unconnectedText(client: AgentClient, name: string): Promise<string> {
+  // The token may lack the permission.
+  const status = await client.json('GET', statusPath).catch(() => undefined)
+  const hold = status?.Partners.find(each => each.Name === name)?.Problems.find(each => each.Kind === 'peer-held')
+  const cause = hold ? visible(hold.Text) : 'To find the cause: isthmus check'
+  return `The invitation is accepted, but ${name} is not connected yet. ${cause}`
 }
 
 async function hasRefusedKeys(client: AgentClient, { refusedKeys }: Invitation): Promise<boolean> {

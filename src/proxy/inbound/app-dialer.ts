@@ -4,7 +4,7 @@ import { otherListenerNote } from '../../lib/dial/other-listener.ts'
 import { dialApp } from '../../lib/dial/app.ts'
 import type { Dialed } from '../../lib/dial/connect.ts'
 import { lateFault } from '../../lib/dial/tls-fault.ts'
-import { hostPort } from '../../lib/net/address.ts'
+import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
 import type { CpuBudget } from '../io/cpu-budget.ts'
 import type { Cause, RequestRecord } from '../telemetry/request-record.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
@@ -50,7 +50,8 @@ export class AppDialer {
   /** Connects to the app and logs a failure. `callerUri` is set if the connection is for only one caller. */
   async dial(app: App, self: Self, { isPartner, callerUri }: { isPartner: boolean; callerUri?: string }): Promise<Dialed<Socket>> {
     const timeoutMs = self.localConnectTimeoutMs
-    const dial = (at: App) => this.#dial(at, timeoutMs, callerUri)
+    let tried = app
+    const dial = (at: App) => this.#dial((tried = at), timeoutMs, callerUri)
     const dialed = await (isPartner ? this.#address.dialForPartner(app, self, dial) : this.#address.dial(app, timeoutMs, dial))
     if (dialed.ok) {
       this.#cpuBudget?.add(dialed.stream)
@@ -62,6 +63,8 @@ export class AppDialer {
       at === undefined
         ? undefined
         : { reason: 'app-unreachable', detail: `${dialed.cause}; ${otherListenerNote(at)}`, mark: { kind: 'other-listener', at } }
+    if (dialed.reason === 'timeout' && isLoopbackHost(tried.address) && !isLoopbackHost(tried.sourceAddress ?? tried.address))
+      this.lastCause = { reason: 'app-unreachable', detail: droppedSourceText(tried.sourceAddress!) }
     if (app.tls && dialed.cause) this.lastCause ??= { reason: 'app-unreachable', detail: dialed.cause }
     this.#report(app, dialed.tlsFault?.text ?? this.lastCause?.detail ?? dialed.cause ?? dialed.reset)
     return dialed
@@ -77,6 +80,10 @@ export class AppDialer {
     if (!this.#lookup || nowMs - this.#lookup.atMs > lookupMs) this.#lookup = { atMs: nowMs, found: otherListenerOf(address, port) }
     return this.#lookup.found
   }
+}
+
+function droppedSourceText(source: string): string {
+  return `a firewall may drop connections from ${source}, as on a Kubernetes node; allow them, or state the source address 127.0.0.6`
 }
 
 export function appTimeoutCause(attempts: RequestAttempts): Cause {

@@ -2,13 +2,14 @@
 import t from 'tap'
 import { allow, apply, nodeAddress, resource, sh, wait } from './node.ts'
 
+// kube-proxy drops connections from the node's address to 127.0.0.1, so the app has a stated source address.
 const configuration = `
 datacenter = "west"
 data_dir = "west-data"
 bind_addr = "${nodeAddress}"
 services { name = "api", port = 9090, connect { sidecar_service {} } }
 config_entries {
-  bootstrap { Kind = "service-defaults", Name = "api", Protocol = "http" }
+  bootstrap { Kind = "service-defaults", Name = "api", Protocol = "http", Meta { isthmus-source-address = "127.0.0.6" } }
   bootstrap { Kind = "exported-services", Name = "default", Services { Name = "api", Consumers { Peer = "east" } } }
   bootstrap { Kind = "service-intentions", Name = "api", Sources { Name = "web", Peer = "east", Action = "allow" } }
 }

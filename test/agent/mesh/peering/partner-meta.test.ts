@@ -44,6 +44,18 @@ await t.test('a name that is no partner is only reported', async t => {
   const other = await startCluster(t, 'dc1')
   t.match(await other.run(`accept ${file(await vendor.run('invite initech'))} --invited-as initech`), /^Connected/)
   t.match(await vendor.run('status initech'), /Warning: .* invitation of initech calls itself dc1\./)
+
+  await vendor.run('share orders --with initech')
+  const learns = async () => 'orders' in (await other.api('GET', 'catalog/services?peer=vendor'))
+  await until('the wrong cluster has the share', learns)
+  const [, deletion, renewal] = /isthmus (peering delete \S+ \S+).* isthmus (invite \S+ --renew)/.exec(await vendor.run('status initech'))!
+  await vendor.run(deletion!)
+  await t.resolves(
+    until('it has lost the share', async () => !(await learns())),
+    'the advised deletion ends its access',
+  )
+  const right = await startCluster(t, 'initech')
+  t.match(await right.run(`accept ${file(await vendor.run(renewal!))}`), /^Connected/, 'the advised invitation connects the right one')
 })
 
 await t.test('a note', async t => {

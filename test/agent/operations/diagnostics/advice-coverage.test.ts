@@ -133,6 +133,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'peer-problems': {
     accept: 'the vendor offboards the customer',
     invite: 'refuse the former keys',
+    'peering delete': 'the advised deletion ends its access',
     'peering establish': 'the advised peering token',
     'peering forget-copy': 'the operator clears',
     'peering generate-token': 'the advised peering token',
@@ -143,7 +144,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
 }
 
 const folders = words(`
-  agent/state/backup agent/operations/diagnostics agent/apis/http/access agent/apis/http/endpoints/operator agent/mesh/sharing agent/mesh/traffic cli/commands/diagnostics/check mesh/access`)
+  agent/state/backup agent/operations/diagnostics agent/operations/access agent/apis/http/endpoints/operator agent/mesh/sharing agent/mesh/traffic cli/commands/diagnostics/check mesh/access`)
 const testFiles = words(`
   e2e/sharing/apply
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/mesh/traffic/lost-servers agent/mesh/traffic/targets

@@ -53,6 +53,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     unshare: 'guest-unserved, for TCP',
   },
   'left-sidecars': { 'force-leave': 'a node that has left' },
+  shares: { share: mention },
   'orphaned-access': { unshare: 'access-orphaned' },
   problems: {
     evict: 'evict fails for a joined host',

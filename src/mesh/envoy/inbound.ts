@@ -46,16 +46,13 @@ export function addInbound(into: Configuration, plan: SidecarPlan, isRevoked: bo
     filters: [tcpProxy(self, 'permissive_public_listener', cluster)],
   })
   // The server name tells which name a partner has called. A plaintext caller may wait for the app's greeting, so it is not inspected.
-  const appPort = { destination_port_range: { start: self.app!.port, end: self.app!.port + 1 } }
-  const isPlaintext = self.transparent?.isPermissive && self.app!.port !== self.listen.port
-  const inspectors = plan.calledNames.size > 0 ? [{ ...readsServerName, filter_disabled: isPlaintext ? appPort : undefined }] : []
+  const appPort = { destination_port_range: { start: app.port, end: app.port + 1 } }
+  const acceptsPlaintext = self.transparent?.isPermissive && ![0, self.listen.port].includes(app.port)
+  const inspectors = plan.calledNames.size > 0 ? [{ ...readsServerName, filter_disabled: acceptsPlaintext ? appPort : undefined }] : []
   const listenerFilters = [...(self.transparent ? [readsOriginalDestination] : []), ...inspectors]
   const usual = () =>
     listenerAt('public_listener', self.listen, {
-      filter_chains: [
-        ...(self.refusesCallers ? refusing(chain(), plan.l7) : [chain()]),
-        ...(self.transparent?.isPermissive && ![0, self.listen.port].includes(self.app!.port) ? [plaintext()] : []),
-      ],
+      filter_chains: [...(self.refusesCallers ? refusing(chain(), plan.l7) : [chain()]), ...(acceptsPlaintext ? [plaintext()] : [])],
       listener_filters: listenerFilters.length > 0 ? listenerFilters : undefined,
       traffic_direction: 'INBOUND',
       access_log: refusalLogs(self),

@@ -71,16 +71,17 @@ function failingProxy(
   isNew: boolean,
   { terminating, sidecars, isPassedThrough, editsRequests }: RouteProxies,
 ): ReturnType<IncapableProxy> {
-  const lacks = (proxy: ProxyStream) => isBehind(proxy) && (term === 'jwt' || term === 'quota' || isXdsClient(proxy.capabilities))
+  const isJwtOrQuota = term === 'jwt' || term === 'quota'
+  const lacks = (proxy: ProxyStream) => isBehind(proxy) && (isJwtOrQuota || isXdsClient(proxy.capabilities))
   const outdated = (proxy: string) => ({
     text: `${proxy} or its agent has not been upgraded`,
-    refusesCalls: isNew && (term === 'jwt' || term === 'quota'),
+    refusesCalls: isNew && isJwtOrQuota,
   })
-  const isLeftToTarget = term === 'jwt' || term === 'quota' || isPassedThrough
+  const isLeftToTarget = isJwtOrQuota || isPassedThrough
   const hasEnvoyGateway = terminating.some(each => each.isEnvoy)
   if (terminating.some(lacks)) return outdated('a mesh gateway')
   if ((isLeftToTarget && sidecars.some(lacks)) || (hasEnvoyGateway && sidecars.some(isBehind))) return outdated('a sidecar there')
-  const isBeyondEnvoy = term === 'jwt' || term === 'quota' || (term === 'paths' && hasEnvoyGateway && editsRequests)
+  const isBeyondEnvoy = isJwtOrQuota || (term === 'paths' && hasEnvoyGateway && editsRequests)
   return isBeyondEnvoy && sidecars.length > 0 ? { text: 'a sidecar there is an Envoy', refusesCalls: term === 'jwt' } : undefined
 }
 

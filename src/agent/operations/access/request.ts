@@ -38,7 +38,7 @@ export interface AccessParts extends RestrictingParts {
 }
 
 export interface AccessRequest {
-  /** Its tables contain only what the caller may read. */
+  /** The components of the request's partition. `agent.tables` contains only what the caller may read. */
   readonly agent: Omit<AccessParts, 'tables'> & { readonly tables: ReadTables }
   /** All data, whatever the caller may read. Use it for decisions, never in a result. */
   readonly unfiltered: Tables

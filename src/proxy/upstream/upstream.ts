@@ -231,6 +231,11 @@ export class Upstream {
     end.stream.once('close', () => this.#tunnels.delete(end))
   }
 
+  /** Number of open TCP tunnels. */
+  get tunnels(): number {
+    return this.#tunnels.size
+  }
+
   get hasRequests(): boolean {
     return this.#pool.busyCount > 0 || this.#tunnels.size > 0
   }

@@ -1,5 +1,5 @@
 /**
- * Ejects endpoints for a time, for three separate reasons:
+ * Ejects endpoints for a time, for three separate reasons, each with a breaker of its own (breaker.ts):
  *
  * - `unreachable`: connecting failed. The endpoint is skipped while there are others, however many are ejected. The time doubles with each
  *   consecutive failure. After half of it, the address may be probed in the background. After all of it, one caller tries it while the others still
@@ -14,6 +14,7 @@
  */
 import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
 import type { OutlierLimits } from '../routing/balance-settings.ts'
+import { Breaker, type Backoff } from './breaker.ts'
 import { realSources, type Picker, type Skip, type Sources } from './picker.ts'
 
 export const ejectionLimits = {
@@ -30,6 +31,8 @@ export const ejectionLimits = {
   longestResponsesMs: 300_000,
 } as const
 
+const doubling: Backoff = { baseMs: ejectionLimits.firstMs, maxMs: ejectionLimits.longestMs, growth: 'exponential' }
+
 export type EjectionCause = 'unreachable' | 'app-unreached' | 'responses'
 
 export interface Ejection {
@@ -40,9 +43,7 @@ export interface Ejection {
 }
 
 interface Unreachable {
-  untilMs: number
-  /** Ejection time after the next failure. */
-  nextMs: number
+  breaker: Breaker
   /** Time from which the address may be probed in the background. */
   probeAtMs: number
   /** A probe or a caller is connecting. */
@@ -52,29 +53,16 @@ interface Unreachable {
 }
 
 interface Unreached {
-  /** Number of `app-unreached` reports since the last ejection. */
-  times: number
+  breaker: Breaker
   /** Time of the last report. */
   atMs: number
-  /** End of the last ejection, or 0. */
-  untilMs: number
-  /** Duration of the next ejection. */
-  nextMs: number
-}
-
-interface Suspect {
-  /** Number of consecutive failed requests. */
-  failures: number
-  ejections: number
-  /** End of the last ejection, or 0. */
-  untilMs: number
 }
 
 export class Outlier {
   readonly #sources: Sources
   readonly #unreachable = new Map<string, Unreachable>()
   readonly #unreached = new Map<string, Unreached>()
-  readonly #suspects = new Map<string, Suspect>()
+  readonly #suspects = new Map<string, Breaker>()
   /** Addresses with connections that do not answer pings: used only if no other is left. */
   readonly #silent = new Set<string>()
   /** Addresses ejected for their responses. `#earliestMs` is when the first of them may return. */
@@ -102,7 +90,7 @@ export class Outlier {
     const add = (address: string, cause: EjectionCause, atMs: number) =>
       found.set(address, { address, cause, nextTrialMs: Math.max(0, atMs - now) })
     for (const address of this.#out) add(address, 'responses', this.#suspects.get(address)!.untilMs)
-    for (const [address, { untilMs }] of this.#unreached) if (untilMs > now) add(address, 'app-unreached', untilMs)
+    for (const [address, { breaker }] of this.#unreached) if (breaker.isOpen(now)) add(address, 'app-unreached', breaker.untilMs)
     for (const [address, { probeAtMs }] of this.#unreachable) add(address, 'unreachable', probeAtMs)
     return [...found.values()]
   }
@@ -139,13 +127,13 @@ export class Outlier {
     const known = this.#unreachable.get(address)
     const now = this.#sources.now()
     // Attempts that began before the ejection add no information.
-    if (known !== undefined && known.untilMs > now && !known.probed) return false
-    const ms = known?.nextMs ?? ejectionLimits.firstMs
-    const nextMs = Math.min(ms * 2, ejectionLimits.longestMs)
+    if (known?.breaker.isOpen(now) && !known.probed) return false
+    const breaker = known?.breaker ?? new Breaker()
+    const ms = breaker.trip(now, doubling)
     const timeouts = timedOut ? (known?.timeouts ?? 0) + 1 : 0
     // After repeated timeouts, callers fail at once and only a probe can find that the address is back. So keep the probes frequent.
     const probeAtMs = now + (timedOut ? Math.min(ms / 2, ejectionLimits.probeAfterTimeoutMs) : ms / 2)
-    this.#unreachable.set(address, { untilMs: now + ms, nextMs, probeAtMs, probed: false, timeouts })
+    this.#unreachable.set(address, { breaker, probeAtMs, probed: false, timeouts })
     return true
   }
 
@@ -162,16 +150,11 @@ export class Outlier {
     let known = this.#unreached.get(address)
     // Start over if the last report is too old to count.
     if (known === undefined || now - known.atMs > 2 * ejectionLimits.longestMs) {
-      this.#unreached.set(address, (known = { times: 0, atMs: now, untilMs: 0, nextMs: ejectionLimits.firstMs }))
+      this.#unreached.set(address, (known = { breaker: new Breaker(), atMs: now }))
     }
     known.atMs = now
-    // Requests sent before the ejection add no information.
-    if (known.untilMs > now) return false
-    known.times += 1
-    if (known.times < Math.min(reports, ejectionLimits.mostReports)) return false
-    known.times = 0
-    known.untilMs = now + known.nextMs
-    known.nextMs = Math.min(known.nextMs * 2, ejectionLimits.longestMs)
+    if (!known.breaker.failed(now, Math.min(reports, ejectionLimits.mostReports))) return false
+    known.breaker.trip(now, doubling)
     return true
   }
 
@@ -210,7 +193,7 @@ export class Outlier {
     this.#expire()
     // Forget the endpoint's history once the time since its last ejection reaches `intervalMs` times the number of its ejections.
     const { intervalMs = 0 } = this.#limits ?? {}
-    if (!this.#out.has(address) && this.#sources.now() - suspect.untilMs >= suspect.ejections * intervalMs) this.#suspects.delete(address)
+    if (!this.#out.has(address) && this.#sources.now() - suspect.untilMs >= suspect.trips * intervalMs) this.#suspects.delete(address)
   }
 
   /** A request got a 5xx response or was aborted. Returns true if this ejects the endpoint. */
@@ -219,17 +202,12 @@ export class Outlier {
     if (limits === undefined || !limits.enabled || limits.maxFailures < 1) return false
     const address = addressOf(endpoint)
     let suspect = this.#suspects.get(address)
-    if (suspect === undefined) this.#suspects.set(address, (suspect = { failures: 0, ejections: 0, untilMs: 0 }))
+    if (suspect === undefined) this.#suspects.set(address, (suspect = new Breaker()))
     this.#expire()
-    // Responses to requests sent before the ejection do not count towards the next one.
-    if (this.#out.has(address)) return false
-    suspect.failures += 1
-    if (suspect.failures < limits.maxFailures || !this.#mayEject(limits)) return false
     const now = this.#sources.now()
-    suspect.failures = 0
-    suspect.ejections += 1
-    const longest = Math.max(ejectionLimits.longestResponsesMs, limits.baseEjectionMs)
-    suspect.untilMs = now + Math.min(limits.baseEjectionMs * suspect.ejections, longest)
+    if (!suspect.failed(now, limits.maxFailures) || !this.#mayEject(limits)) return false
+    const baseMs = limits.baseEjectionMs
+    suspect.trip(now, { baseMs, maxMs: Math.max(ejectionLimits.longestResponsesMs, baseMs), growth: 'linear' })
     this.#out.add(address)
     this.#earliestMs = Math.min(this.#earliestMs, suspect.untilMs)
     return true
@@ -250,7 +228,7 @@ export class Outlier {
     for (const [address, each] of this.#unreachable) {
       if (each.probed || each.probeAtMs > now) continue
       each.probed = true
-      each.untilMs = Math.max(each.untilMs, now + probeMs)
+      each.breaker.hold(now, probeMs)
       due.push(address)
     }
     return due
@@ -266,12 +244,12 @@ export class Outlier {
     const picked = picker.pick(endpoint => {
       const address = addressOf(endpoint)
       if (tried.has(address) || out.has(address) || this.#silent.has(address) || this.#hasNoApp(address, now)) return true
-      return (this.#unreachable.get(address)?.untilMs ?? 0) > now
+      return this.#unreachable.get(address)?.breaker.isOpen(now) === true
     }, hash)
     if (picked !== undefined) {
       const probed = this.#unreachable.get(addressOf(picked))
       if (probed !== undefined) {
-        probed.untilMs = now + probeMs
+        probed.breaker.hold(now, probeMs)
         probed.probed = true
       }
       return picked
@@ -284,11 +262,11 @@ export class Outlier {
   /** True if connecting to the address timed out repeatedly, and would most likely time out again. */
   #swallows(address: string, nowMs: number): boolean {
     const known = this.#unreachable.get(address)
-    return known !== undefined && known.timeouts >= ejectionLimits.mostTimeouts && known.untilMs > nowMs
+    return known !== undefined && known.timeouts >= ejectionLimits.mostTimeouts && known.breaker.isOpen(nowMs)
   }
 
   #hasNoApp(address: string, nowMs: number): boolean {
-    return this.#unreached.size > 0 && (this.#unreached.get(address)?.untilMs ?? 0) > nowMs
+    return this.#unreached.size > 0 && this.#unreached.get(address)?.breaker.isOpen(nowMs) === true
   }
 
   /**

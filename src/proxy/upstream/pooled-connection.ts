@@ -4,6 +4,7 @@
  * a time; a multiplexed session and HTTP/2 carry many. Invariant: `end` is called exactly once for every request that `begin` counts,
  * whatever happens to the connection.
  */
+import { Breaker } from '../../mesh/balance/breaker.ts'
 import type { AttemptConnection } from '../../mesh/balance/request-attempts.ts'
 import type { OutlierLimits } from '../../mesh/routing/balance-settings.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
@@ -48,18 +49,16 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
   /** True if one of its TCP connections has recently moved much data. */
   hasTransfer = false
   drainingSinceMs = 0
-  /** Consecutive requests that ended with a server error. */
-  failures = 0
+  /** True if the connection is ejected because its instance responded with server errors. `check` ends the ejection. */
+  isEjected = false
   /** If the connection goes silent, its server may confirm over another one which requests have not arrived (proxy/io/fence.ts). */
   isFenceable = false
   /** In-flight requests whose body is no longer buffered. A fence could fail them, whereas they may outlast the outage. */
   unrepeatable = 0
   protected readonly facts: ConnectionFacts
   private maxRequests: number
-  private avoidUntilMs = 0
-  private ejections = 0
-  /** End of the connection's ejection, or 0 if it is not ejected. `check` resets it. */
-  private ejectedUntilMs = 0
+  private readonly serverErrors = new Breaker()
+  private readonly unreachedApp = new Breaker()
   /** Time of the first `check` that found the connection idle, or 0. */
   private idleSinceMs = 0
   private transferredBefore = 0
@@ -132,22 +131,27 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
 
   /** True if the connection recently led to an unreachable app. Another connection may lead to another instance. */
   get isAvoided(): boolean {
-    if (this.avoidUntilMs === 0) return false
-    if (this.facts.group.nowMs() < this.avoidUntilMs) return true
-    this.avoidUntilMs = 0
+    if (this.unreachedApp.trips === 0) return false
+    if (this.unreachedApp.isOpen(this.nowMs())) return true
+    // The reset spares later requests the clock read.
+    this.unreachedApp.reset()
     return false
   }
 
-  /** True if the connection is ejected because its instance responded with server errors. */
-  get isEjected(): boolean {
-    return this.ejectedUntilMs !== 0
+  /** Consecutive requests that ended with a server error. */
+  get failures(): number {
+    return this.serverErrors.failures
+  }
+
+  set failures(count: number) {
+    this.serverErrors.failures = count
   }
 
   /** Connections with a lower rank are used first. */
   get rank(): number {
-    if (this.avoidUntilMs !== 0 && this.isAvoided) return 5
+    if (this.isAvoided) return 5
     if (this.isSilent || this.isQuiet) return 4
-    if (this.ejectedUntilMs !== 0) return 3
+    if (this.isEjected) return 3
     if (this.isCongested) return 2
     return this.isExpiring || this.isLagging ? 1 : 0
   }
@@ -159,10 +163,12 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
    */
   erred({ maxFailures, enforcingPercent, baseEjectionMs }: OutlierLimits, instances: number): boolean {
     const { group } = this.facts
-    if (!this.isMultiplexed || this.isEjected || maxFailures < 1 || ++this.failures < maxFailures) return false
+    if (!this.isMultiplexed || this.isEjected || maxFailures < 1) return false
+    const nowMs = group.nowMs()
+    if (!this.serverErrors.failed(nowMs, maxFailures)) return false
     if (this.state === 'DRAINING' || !group.mayEject(instances) || Math.random() * 100 >= enforcingPercent) return false
-    this.failures = 0
-    this.ejectedUntilMs = group.nowMs() + baseEjectionMs * ++this.ejections
+    this.serverErrors.trip(nowMs, { baseMs: baseEjectionMs, maxMs: Infinity, growth: 'linear' })
+    this.isEjected = true
     return true
   }
 
@@ -173,7 +179,8 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
   protected avoid(): boolean {
     this.facts.group.heard()
     if (this.isAvoided) return false
-    this.avoidUntilMs = this.facts.group.nowMs() + this.facts.limits.avoidMs
+    const { avoidMs } = this.facts.limits
+    this.unreachedApp.trip(this.nowMs(), { baseMs: avoidMs, maxMs: avoidMs, growth: 'linear' })
     return true
   }
 
@@ -195,7 +202,7 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
   /** Called regularly. Drains the connection if it has stalled, is too old or was idle for too long. */
   check(nowMs: number): void {
     if (this.link?.isStalled === true) return this.stall()
-    if (nowMs >= this.ejectedUntilMs) this.ejectedUntilMs = 0
+    this.isEjected &&= this.serverErrors.isOpen(nowMs)
     if (this.requests > 0 || this.isEjected) this.idleSinceMs = 0
     else if (this.idleSinceMs === 0) this.idleSinceMs = nowMs
     const { openedAtMs, expiresAtMs, group } = this.facts

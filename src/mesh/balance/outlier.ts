@@ -10,6 +10,8 @@
  * - `responses`: too many consecutive 5xx responses, or requests that it never answered (silence.ts). Limited by a maximum share of the endpoints (but always at least one, and never the last). Ignored
  *   when fewer than the panic threshold would remain, because those would be overloaded.
  *
+ * An endpoint that refuses connections at a limit is not ejected, and counts as reachable. For a time, it is only picked after the others.
+ *
  * Health checks are separate: unhealthy endpoints are not in any picker.
  */
 import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
@@ -32,6 +34,8 @@ export const ejectionLimits = {
 } as const
 
 const doubling: Backoff = { baseMs: ejectionLimits.firstMs, maxMs: ejectionLimits.longestMs, growth: 'exponential' }
+
+const afterLimit: Backoff = { baseMs: 1000, maxMs: 30_000, growth: 'exponential' }
 
 export type EjectionCause = 'unreachable' | 'app-unreached' | 'responses'
 
@@ -63,6 +67,8 @@ export class Outlier {
   readonly #unreachable = new Map<string, Unreachable>()
   readonly #unreached = new Map<string, Unreached>()
   readonly #suspects = new Map<string, Breaker>()
+  /** Addresses that have refused a connection at a limit. */
+  readonly #full = new Map<string, Breaker>()
   /** Addresses with connections that do not answer pings: used only if no other is left. */
   readonly #silent = new Set<string>()
   /** Addresses ejected for their responses. `#earliestMs` is when the first of them may return. */
@@ -112,7 +118,7 @@ export class Outlier {
   update(limits: OutlierLimits | undefined, addresses: ReadonlySet<string>): void {
     this.#limits = limits
     this.#addresses = addresses.size
-    for (const known of [this.#unreachable, this.#unreached, this.#suspects, this.#out, this.#silent])
+    for (const known of [this.#unreachable, this.#unreached, this.#suspects, this.#full, this.#out, this.#silent])
       for (const address of known.keys()) if (!addresses.has(address)) known.delete(address)
   }
 
@@ -139,6 +145,17 @@ export class Outlier {
 
   reached(address: string): void {
     this.#unreachable.delete(address)
+    this.#full.delete(address)
+  }
+
+  /** Records that a connection was refused at a limit. That neither begins nor ends an ejection, so an ejected address is probed again. */
+  refused(address: string): void {
+    const now = this.#sources.now()
+    const breaker = this.#full.get(address) ?? new Breaker()
+    this.#full.set(address, breaker)
+    if (!breaker.isOpen(now)) breaker.trip(now, afterLimit)
+    const known = this.#unreachable.get(address)
+    if (known?.probed) this.#unreachable.set(address, { ...known, probeAtMs: now + afterLimit.baseMs, probed: false, timeouts: 0 })
   }
 
   /**
@@ -237,15 +254,16 @@ export class Outlier {
   /** Picks an endpoint that is not in `tried`. Undefined if none is left, or if connecting to the remaining ones only times out. `probeMs`: connect timeout. */
   pick(picker: Picker, tried: ReadonlySet<string>, probeMs: number, hash?: number): Endpoint | undefined {
     const untried: Skip | undefined = tried.size === 0 ? undefined : endpoint => tried.has(addressOf(endpoint))
-    if (!this.hasFaults) return picker.pick(untried, hash)
+    if (!this.hasFaults && this.#full.size === 0) return picker.pick(untried, hash)
     this.#expire()
     const out = this.#panics(picker.size) ? noAddresses : this.#out
     const now = this.#sources.now()
-    const picked = picker.pick(endpoint => {
+    const isOut: Skip = endpoint => {
       const address = addressOf(endpoint)
       if (tried.has(address) || out.has(address) || this.#silent.has(address) || this.#hasNoApp(address, now)) return true
       return this.#unreachable.get(address)?.breaker.isOpen(now) === true
-    }, hash)
+    }
+    const picked = this.#pickWithRoom(picker, isOut, now, hash) ?? picker.pick(isOut, hash)
     if (picked !== undefined) {
       const probed = this.#unreachable.get(addressOf(picked))
       if (probed !== undefined) {
@@ -257,6 +275,13 @@ export class Outlier {
     // All endpoints are ejected. Prefer one that returns errors to one that is unreachable, and try an unreachable one rather than fail.
     const reachable = picker.pick(endpoint => tried.has(addressOf(endpoint)) || this.doubts(endpoint), hash)
     return reachable ?? picker.pick(endpoint => tried.has(addressOf(endpoint)) || this.#swallows(addressOf(endpoint), now), hash)
+  }
+
+  /** Picks among the endpoints that have not just refused a connection. Undefined if there is none, or if none has refused one. */
+  #pickWithRoom(picker: Picker, isOut: Skip, nowMs: number, hash: number | undefined): Endpoint | undefined {
+    if (this.#full.size === 0) return undefined
+    for (const [address, { untilMs }] of this.#full) if (nowMs - untilMs > afterLimit.maxMs) this.#full.delete(address)
+    return picker.pick(endpoint => isOut(endpoint) || this.#full.get(addressOf(endpoint))?.isOpen(nowMs) === true, hash)
   }
 
   /** True if connecting to the address timed out repeatedly, and would most likely time out again. */

@@ -38,6 +38,7 @@ import { remoteOf, type EarliestTime } from '../identity/tls-server.ts'
 import { openTunnel, type Tunnel } from '../sockets/tunnel.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Reason } from '../../mesh/telemetry/request-facts.ts'
+import { refuseAtLimit } from '../io/limit-alert.ts'
 import { retireLimits } from '../io/retire.ts'
 import { probeProtocol, probeRefusal } from '../../wire/peering/gateway-probe.ts'
 import { GuestTerminators, type GuestTerminatorsOptions } from './guests/guest-terminators.ts'
@@ -358,8 +359,11 @@ export class Gateway {
     if (this.#clients.size >= this.#limits.maxConnections) {
       const oldest = this.#quotas.unverified.nextToEvict() ?? client
       this.#options.metrics.limits.reached(oldest === client ? 'process-connections' : 'handshakes', '', this.#limits.maxConnections)
+      if (oldest === client) {
+        this.#refuseAtLimit(client)
+        return false
+      }
       this.#refuse(oldest, 'limit')
-      if (oldest === client) return false
       this.#forget(oldest)
     }
     this.#clients.add(client)
@@ -434,17 +438,19 @@ export class Gateway {
     if (!route) return this.#refuse(client, 'unknown-server-name', sni)
     const { partners, metrics } = this.#options
     const partner = route.scope === 'exported' || route.scope === 'imported' ? route.peer : ''
-    if (partners?.hasBuffers(partner) === false) return this.#refuse(client, 'limit', sni)
+    if (partners?.hasBuffers(partner) === false) return this.#refuseAtLimit(client, sni)
     const evict = (other: Client) => this.#refuse(other, 'limit')
-    if (!this.#quotas.admit(route, client, client instanceof MuxStream, evict)) return this.#refuse(client, 'limit', sni)
+    if (!this.#quotas.admit(route, client, client instanceof MuxStream, evict)) return this.#refuseAtLimit(client, sni)
     // A closure here would keep `hello` in memory for as long as the tunnel is open.
     if (route.upstream !== undefined && !this.#terminator.ready)
       return this.#awaitCertificate(client, this.#forward.bind(this, client, lookUp, hello, sni))
     if (route.upstream !== undefined) return this.#terminator.accept(route.peer, this.#streamForTls(client, route, hello))
     const opened = route.scope === 'imported' ? await this.#reverse.open(route.peer, route.service, hello) : undefined
     if (opened === 'limit') metrics.limits.reached('reverse-streams', route.peer)
-    if (typeof opened === 'string') return this.#refuse(client, opened, sni)
-    const { stream, endpoint } = opened ? { stream: opened, endpoint: undefined } : ((await this.#dialer.dial(route, client, hello)) ?? {})
+    if (opened === 'no-session') return this.#refuse(client, opened, sni)
+    const dialed = opened === undefined ? await this.#dialer.dial(route, client, hello) : undefined
+    if (opened === 'limit' || dialed === 'limit') return this.#refuseAtLimit(client, sni)
+    const { stream, endpoint } = opened ? { stream: opened, endpoint: undefined } : (dialed ?? {})
     if (client.destroyed) return void stream?.destroy()
     if (!stream) return this.#refuse(client, 'no-endpoint', sni)
     // The plan may have changed while the endpoint was dialed.
@@ -529,14 +535,26 @@ export class Gateway {
     return Object.assign(far, { remoteAddress, remotePort })
   }
 
+  /** Refuses a connection to which nothing was sent yet, in a way that does not make its caller fail over. */
+  #refuseAtLimit(client: Client, serverName?: string): void {
+    if (this.#probes.has(client)) return this.#refuse(client, 'limit', serverName)
+    this.#recordRefusal(client, 'limit', serverName)
+    this.#forget(client)
+    refuseAtLimit(client)
+  }
+
   #refuse(client: Client, reason: RefusalReason, serverName?: string): void {
+    this.#recordRefusal(client, reason, serverName)
+    if (client instanceof MuxStream) client.destroy()
+    else if (this.#probes.has(client)) client.end(probeRefusal.alert, () => client.destroy())
+    else resetSocket(client)
+  }
+
+  #recordRefusal(client: Client, reason: RefusalReason, serverName: string | undefined): void {
     const { metrics, recorder, logger } = this.#options
     recorder.connection('gateway', '', client, { serverName }).refused(refusalReasons[reason] ?? 'connection-refused', reason)
     metrics.refused('gateway', reason).count += 1
     logger.debug({ reason, serverName, from: (client as Partial<Socket>).remoteAddress }, 'connection refused')
-    if (client instanceof MuxStream) client.destroy()
-    else if (this.#probes.has(client)) client.end(probeRefusal.alert, () => client.destroy())
-    else resetSocket(client)
   }
 
   #drainConnection(connection: ForwardedConnection, limit: DrainLimit): void {

@@ -12,6 +12,7 @@ import { noDescriptors, ownerName } from '../../mesh/explain/explain-failures.ts
 import { addressOf, names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { keyedEndpoints } from '../../mesh/snapshot/instance-keys.ts'
 import { instanceKeyIn } from '../../wire/peering/instance-protocol.ts'
+import { limitAlert } from '../io/limit-alert.ts'
 import { peekProtocols } from '../identity/sni-peek.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'
 import type { ProxyMetrics, Tally } from '../telemetry/metrics.ts'
@@ -65,10 +66,11 @@ export class RouteDialer {
   }
 
   /**
-   * Connects and sends the ClientHello. Undefined if no endpoint is reached. A sidecar whose app is down closes the connection before its
-   * handshake; the hello then goes to another instance, unless the caller has named the instance.
+   * Connects and sends the ClientHello. Undefined if no endpoint is reached. A sidecar whose app is down, or that is at a limit, refuses the
+   * connection before its handshake. The hello then goes to another instance, unless the caller has named the instance. Returns `limit` if
+   * no instance accepts it and one is at a limit, because the service is then not down.
    */
-  async dial(route: GatewayRoute, client: Client, hello: Buffer): Promise<Connected | undefined> {
+  async dial(route: GatewayRoute, client: Client, hello: Buffer): Promise<Connected | 'limit' | undefined> {
     const key = route.scope === 'exported' && route.peer !== '' ? instanceKeyIn(peekProtocols(hello)) : undefined
     if (key !== undefined) {
       // The key is looked up among the endpoints of the route, so it reaches nothing that the server name alone does not.
@@ -78,13 +80,20 @@ export class RouteDialer {
       return connected
     }
     const tried = new Set<string>()
-    for (let left = isRemote(route) ? 0 : refusals.max; ; left -= 1) {
+    let isLimited = false
+    for (let left = isRemote(route) ? 0 : refusals.max; left >= 0; left -= 1) {
       const connected = await this.#dialAny(route, client, tried)
-      connected?.stream.write(hello)
-      if (!connected || left === 0 || tried.size >= route.picker.size || !(await isTurnedAway(connected.stream))) return connected
+      if (!connected) break
+      connected.stream.write(hello)
+      // The last instance's refusal reaches the caller through the tunnel, but must not hide the limit of an earlier one.
+      const isLast = left === 0 || tried.size >= route.picker.size
+      const refusal: Refusal | undefined = isLast && !isLimited ? undefined : await refusalBy(connected.stream)
+      if (refusal === undefined) return connected
+      isLimited ||= refusal === 'limit'
       connected.stream.destroy()
       if (client.destroyed) return undefined
     }
+    return isLimited ? 'limit' : undefined
   }
 
   /** Races dials to the endpoints that are not in `tried`. For an imported service, the nearest remote gateways are preferred. */
@@ -173,17 +182,20 @@ export class RouteDialer {
   }
 }
 
-/** True if the server closes the connection before its first byte. Leaves the socket paused, with all bytes unread. */
-function isTurnedAway(server: Socket): Promise<boolean> {
+/** How a server has refused a connection: it has closed it before its first byte, or has sent the alert for a limit. */
+type Refusal = 'closed' | 'limit'
+
+/** Waits for the server's refusal, if any. Leaves the socket paused, with all bytes unread. */
+function refusalBy(server: Socket): Promise<Refusal | undefined> {
   return new Promise(resolve => {
-    const finish = (isClosed: boolean, first?: Buffer) => {
+    const finish = (refusal: Refusal | undefined, first?: Buffer) => {
       clearTimeout(timer)
       server.pause().off('data', heard).off('end', closed).off('close', closed)
       if (first) server.unshift(first)
-      resolve(isClosed)
+      resolve(refusal)
     }
-    const heard = (first?: Buffer) => finish(false, first)
-    const closed = () => finish(true)
+    const heard = (first?: Buffer) => finish(first?.equals(limitAlert) ? 'limit' : undefined, first)
+    const closed = () => finish('closed')
     const timer = setTimeout(heard, refusals.waitMs).unref()
     server.on('error', () => {})
     server.on('data', heard).on('end', closed).on('close', closed)

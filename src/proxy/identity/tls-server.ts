@@ -82,6 +82,8 @@ interface CommonOptions<C> extends EarliestTime {
   alpn(offered: readonly string[], servername: string): string | undefined
   /** Returns true if a newly accepted caller must be drained at once. */
   isDraining(caller: C): boolean
+  /** Called with the first bytes of a connection, before its handshake. Returning false leaves the connection to the owner. */
+  admits?(raw: Socket, received: Buffer): boolean
   /** Returning true fails the handshake, which the client may safely retry elsewhere. `servername` is in lower case. */
   refusesName?(servername: string): boolean
   /**
@@ -175,7 +177,7 @@ export class TlsServer<C extends Accepted> {
     inTurn(this.#options.cpuBudget, () => {
       try {
         if (raw.destroyed || this.#settings === undefined) raw.destroy()
-        else this.#serverFor(raw, this.#settings).emit('connection', raw)
+        else if (this.#options.admits?.(raw, peek(raw)) !== false) this.#serverFor(raw, this.#settings).emit('connection', raw)
       } catch (error) {
         this.#options.internalError(error)
         raw.destroy()

@@ -48,6 +48,8 @@ import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
 import { decisionCode } from '../../mesh/explain/decision-facts.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import type { Cause, RecordedConnection } from '../telemetry/request-record.ts'
+import { refuseAtLimit } from '../io/limit-alert.ts'
+import { peekServerName } from '../identity/sni-peek.ts'
 import { cutConnection, retire } from '../io/retire.ts'
 import { CallQuotas, type QuotaGate } from '../quotas/call-quotas.ts'
 import type { PartnerLimits } from '../quotas/partner-limits.ts'
@@ -178,6 +180,7 @@ export class Inbound {
       metrics,
       logger: options.logger,
       alpn: (offered, name) => chooseAlpn(offered, this.#isFurther(this.#portIn(name)) ? 'tcp' : (this.#binding?.plan.self.protocol ?? '')),
+      admits: (raw, received) => this.#admits(raw, received),
       ...(options.isInPod && { refusesName: name => this.#servesOnlyPinned && !parsePodSni(name)?.isPinned }),
       rootsOf: () => {
         const roots = options.binding()?.plan.inboundRoots
@@ -212,7 +215,7 @@ export class Inbound {
     raw.on('error', () => {})
     if (!binding || this.#closed || this.#binding === undefined) return this.#reject(raw, 'not-ready')
     if (binding.plan.self.refusesCallers || this.#options.refusesCallers?.()) return this.#reject(raw, 'not-ready')
-    if (!this.#quotas.mayConnect('')) return this.#reject(raw, 'limit')
+    if (!this.#quotas.mayConnect('')) return this.#reject(raw, 'limit', refuseAtLimit)
     if (this.#handshakes.size >= maxHandshakes) {
       // Anyone who can reach the gateway can leave handshakes unfinished. A legitimate one takes milliseconds, so the oldest is closed.
       const [oldest] = this.#handshakes.values()
@@ -226,6 +229,19 @@ export class Inbound {
     this.#handshakes.set(key, raw)
     raw.once('close', () => this.#handshakeEnded(key, raw))
     this.#tlsServer.accept(raw)
+  }
+
+  /**
+   * Refuses a connection before its handshake if the peer in its server name is at a limit, because a later refusal could not say why. The
+   * name is not authenticated yet, so nothing is counted for that peer.
+   */
+  #admits(raw: Socket, received: Buffer): boolean {
+    const { trustDomain, inboundPeers } = this.#binding!.plan.self
+    const hello = peekServerName(received)
+    const peer = hello.state === 'done' ? peerOfSni(hello.sni, trustDomain) : undefined
+    if (peer === undefined || !inboundPeers.includes(peer) || this.#quotas.hasRoom(peer)) return true
+    this.#reject(raw, 'limit', refuseAtLimit)
+    return false
   }
 
   #handshakeDone(socket: TLSSocket): void {
@@ -251,11 +267,11 @@ export class Inbound {
     this.#options.metrics.refused('inbound', reason).count += 1
   }
 
-  #reject(raw: Socket, reason: RefusalReason): undefined {
+  #reject(raw: Socket, reason: RefusalReason, close = (socket: Socket): unknown => socket.destroy()): undefined {
     this.#countRefusal(reason)
     this.#options.recorder.connection('inbound', '', raw).refused('connection-refused', reason)
     this.#handshakeEnded(remoteOf(raw), raw)
-    raw.destroy()
+    close(raw)
   }
 
   /** Serves an authenticated caller by the protocol of the service. */

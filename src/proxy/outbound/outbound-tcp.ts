@@ -1,4 +1,7 @@
-/** Serves a connection from the app to an upstream with protocol tcp, as a byte tunnel to the first target that can be reached. */
+/**
+ * Serves a connection from the app to an upstream with protocol tcp, as a byte tunnel to the first target that can be reached. A refusal at
+ * a limit never moves a connection to another target, because the first one still serves its other connections.
+ */
 import type { EventEmitter } from 'node:events'
 import type { Socket } from 'node:net'
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
@@ -22,6 +25,7 @@ import { retireLimits } from '../io/retire.ts'
 /** How long to wait for the app's first bytes before resetting a connection that cannot be served. */
 const firstBytesMs = 500
 const requestLine = /^[A-Z]{3,20} \S+ HTTP\/1\.[01]\r\n/
+const atLimit: Cause = { reason: 'overflow', detail: '' }
 const upstreamReset: Cause = { reason: 'upstream-reset', detail: '' }
 
 /** Placeholder request for routing a TCP connection, which has none. Only the client's address can be hashed. */
@@ -79,6 +83,7 @@ export async function dialForRequests(
   if (found === undefined) {
     record.cause ??= { reason: 'unreachable-target', detail: '' }
     unreachable(record)
+    if (record.cause === atLimit) return overflow
     const refused = refusalOf(record.upstream?.problem)
     return refused ? { ...noUpstream, status: refused.status, body: refused.body } : noUpstream
   }
@@ -164,7 +169,8 @@ async function dialFirstTarget(socket: ClientSocket, router: Router, record: Req
     record.cause = undefined
     if (upstream.served) upstream.served[dialled.ok ? 'connections' : 'failedConnections'].count += 1
     if (dialled.ok) return { dialled, upstream }
-    record.cause = dialled.failure === overflow ? { reason: 'overflow', detail: '' } : upstream.unreachedCause
+    record.cause = dialled.failure === overflow ? atLimit : upstream.unreachedCause
+    if (dialled.failure === overflow) return undefined
     upstream = undefined
   }
 }

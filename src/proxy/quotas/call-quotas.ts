@@ -121,6 +121,11 @@ export class CallQuotas {
     return this.#report.reached(limit < this.#partners.maxConnections ? 'max-inbound-connections' : 'service-inbound', peer, limit)
   }
 
+  /** Whether `admit` would accept another connection of `peer`. A refusal is reported. */
+  hasRoom(peer: string): boolean {
+    return this.mayConnect(peer) && this.#partners.hasDescriptors(peer) && this.#hasSocket(peer)
+  }
+
   /**
    * Counts a connection or stream until it closes. Returns false if a limit is reached. If `isMultiplexed` is true, it does not count
    * against MaxInboundConnections; each of its calls does instead.
@@ -128,20 +133,26 @@ export class CallQuotas {
   admit(peer: string, stream: Socket | MuxStream, isMultiplexed: boolean): boolean {
     const partners = this.#partners
     const isSocket = stream instanceof Socket
-    if (!this.mayConnect(peer) || !partners.hasDescriptors(peer)) return false
+    const isSession = isSocket && isMultiplexed
+    // If the limit was reached during a session's handshake, only its calls are refused. A closed session would look like an outage.
+    if ((!isSession && !this.mayConnect(peer)) || !partners.hasDescriptors(peer)) return false
     if (!(isSocket ? this.#admitSocket(peer, stream) : this.#admitStream(peer, stream))) return false
     if (!isMultiplexed) this.#connections.hold(peer, stream)
     // This counts the connection to the app, of which a multiplexed session has none itself.
-    if (!isSocket || !isMultiplexed) partners.holdDescriptor(peer, stream)
+    if (!isSession) partners.holdDescriptor(peer, stream)
     return true
   }
 
-  #admitSocket(peer: string, socket: Socket): boolean {
+  #hasSocket(peer: string): boolean {
     const { maxConnections } = this.#partners
     const isShared = maxConnections < Infinity
     const capacity = isShared ? this.#partners.socketLimit('inbound') : this.#callCapacity
-    if (!this.#sockets.hasRoom(peer, capacity))
-      return this.#report.reached(isShared ? 'service-inbound' : 'process-connections', peer, isShared ? maxConnections : capacity)
+    if (this.#sockets.hasRoom(peer, capacity)) return true
+    return this.#report.reached(isShared ? 'service-inbound' : 'process-connections', peer, isShared ? maxConnections : capacity)
+  }
+
+  #admitSocket(peer: string, socket: Socket): boolean {
+    if (!this.#hasSocket(peer)) return false
     this.#sockets.hold(peer, socket)
     this.#partners.charge(peer, socket)
     return true

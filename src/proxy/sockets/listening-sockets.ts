@@ -11,6 +11,7 @@ import { handleOf } from '../../lib/node-internals/handles.ts'
 import type { MeshError } from '../../lib/errors.ts'
 import { unrefInApp } from '../../lib/net/unref-sockets.ts'
 import { clearSocketFile, fitsSocketPath, maxSocketPathBytes, removeSocketFile, unsharedStats } from '../../lib/net/socket-file.ts'
+import { refuseAtLimit } from '../io/limit-alert.ts'
 import type { Siblings } from './siblings.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 
@@ -248,6 +249,7 @@ function guardConnections(server: Server, name: string, admit: Admit): void {
   const listeners = server.listeners('connection')
   server.removeAllListeners('connection').on('connection', socket => {
     if (admit(name, socket)) for (const listener of listeners) listener.call(server, socket)
+    else if (name === 'public') refuseAtLimit(socket)
     else socket.destroy()
   })
 }

@@ -362,15 +362,15 @@ export class ConnectionPool<Lease extends object, Stream extends { destroyed: bo
         if (!this.#leaveEjected(waiter)) this.#dialFor(waiter)
         continue
       }
-      if (this.mayUseAnyInstance(failure)) this.#takeAny(waiter)
+      if (this.mayUseAnyConnection(failure)) this.#takeAny(waiter)
       if (this.#line.has(waiter)) this.#resolve(waiter, waiter.hasJoined ? this.#unlessReturned(waiter.attempts, failure) : failure)
     }
     this.dialForWaiting()
   }
 
-  /** True if a call may take a connection to any of a peer's instances after this failure. A quota may have refused the new connection. */
-  mayUseAnyInstance({ reset }: ConnectFailure): boolean {
-    return reset !== 'connection timeout' && this.#dialer.gateways?.()?.instances !== undefined
+  /** True if a call may take an open connection to any endpoint after this failure, because a limit may have refused only the new one. */
+  mayUseAnyConnection(failure: ConnectFailure): boolean {
+    return failure === overflow || (failure.reset !== 'connection timeout' && this.#dialer.gateways?.()?.instances !== undefined)
   }
 
   /** Starts again with a request whose chosen instance was ejected while it waited. Returns false for any other request. */

@@ -38,7 +38,8 @@ import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import { instanceProtocol } from '../../wire/peering/instance-protocol.ts'
-import type { UpstreamLimits } from './upstream-limits.ts'
+import { isAtLimit } from '../io/limit-alert.ts'
+import { overflow, type UpstreamLimits } from './upstream-limits.ts'
 import { probeLimits } from './probes.ts'
 
 /** Most endpoints that are tried for one connection, and how many of those attempts may time out. */
@@ -85,6 +86,8 @@ interface DialerOwner {
   failed(endpoint: Endpoint, timedOut: boolean, detail: string): void
   /** Called instead of `failed` if a gateway has accepted the connection, while the proxy chooses among the instances behind it. */
   failedBehindGateway(endpoint: Endpoint, failure: DialFailure): void
+  /** Called instead of both if a sidecar or a gateway has refused the connection at a limit. */
+  refused(endpoint: Endpoint, failure: DialFailure): void
   /** Takes over a connection that lost a race. */
   surplus(late: { ok: true; stream: Socket; endpoint: Endpoint; target: TlsTarget }): void
 }
@@ -242,7 +245,8 @@ export class UpstreamDialer {
 
   /**
    * Tries up to `maxAttempts` endpoints. Gateways are raced, unless a hash ties the caller to one. If `first` leads to a chosen instance,
-   * the other gateways are asked for the same one, and then up to `instancesLeft` others are tried.
+   * the other gateways are asked for the same one, and then up to `instancesLeft` others are tried. The failure is `overflow` if any
+   * endpoint was at a limit, because the upstream is then not down.
    */
   async dial(first: Endpoint | undefined, hash: number | undefined, instancesLeft = maxInstances - 1): Promise<Opened<Socket>> {
     const tried = new Set<string>()
@@ -251,6 +255,7 @@ export class UpstreamDialer {
     const refusing: Endpoint[] = []
     let [attempts, timeouts] = [0, 0]
     let failure: DialFailure | undefined
+    let isLimited = false
     const won = await raceDials({
       next: () => {
         if (++attempts > maxAttempts || timeouts >= maxTimeouts) return undefined
@@ -262,7 +267,8 @@ export class UpstreamDialer {
         const dialled = await this.reach(endpoint, target)
         if (!dialled.ok) {
           failure = dialled
-          if (dialled.reason === 'timeout') timeouts += 1
+          if (isAtLimit(dialled)) isLimited = true
+          else if (dialled.reason === 'timeout') timeouts += 1
           else if (instance && dialled.wasConnected) refusing.push(endpoint)
           return undefined
         }
@@ -282,10 +288,13 @@ export class UpstreamDialer {
       for (const endpoint of refusing) this.#owner.failed(endpoint, false, 'it does not reach an instance that another gateway reaches')
       return won
     }
-    if (instance && failure?.wasConnected && (failure.reason !== 'timeout' || this.#owner.limits.outlier.reaches(this.#plan.endpoints))) {
+    const { outlier } = this.#owner.limits
+    if (instance && (isLimited || (failure?.wasConnected && (failure.reason !== 'timeout' || outlier.reaches(this.#plan.endpoints))))) {
       const next = hash !== undefined && instancesLeft > 0 ? this.pick(new Set([addressOf(instance)]), hash) : undefined
-      return this.dial(next, hash, instancesLeft - 1)
+      const opened = await this.dial(next, hash, instancesLeft - 1)
+      if (opened.ok || !isLimited) return opened
     }
+    if (isLimited) return { ok: false, failure: overflow }
     if (this.#mayBeMoving(failure)) return delay(gatewayMove.retryMs).then(() => this.dial(instance && this.routeTo(instance), hash))
     const hasTriedNone = attempts === 1
     if (hasTriedNone && (await this.#owner.awaitReturn())) return this.dial(undefined, hash)
@@ -337,10 +346,13 @@ export class UpstreamDialer {
       this.reached(endpoint, dialled.stream)
       return dialled
     }
+    this.#dials[dialled.reason === 'identity' ? 'identity' : 'failed'].count += 1
+    if (isAtLimit(dialled)) {
+      this.#owner.refused(endpoint, dialled)
+      return dialled
+    }
     this.#failedDial = { endpoint, failure: dialled }
     this.#cause = undefined
-    if (dialled.reason === 'identity') this.#dials.identity.count += 1
-    else this.#dials.failed.count += 1
     if (this.#owner.limits.instances && dialled.wasConnected) this.#owner.failedBehindGateway(endpoint, dialled)
     else this.#owner.failed(endpoint, dialled.reason === 'timeout', dialled.cause ?? dialled.reason)
     return dialled

@@ -28,7 +28,8 @@ import { Channel } from './http2-channel.ts'
 import { upstreamChannelLimits, type Http2Limits } from '../http2/limits.ts'
 import { muxProtocol, tcpMuxProtocol, type ProxyIdentity } from '../identity/tls.ts'
 import { alpnOf, UpstreamDialer, type DialerParts } from './upstream-dialer.ts'
-import { UpstreamLimits } from './upstream-limits.ts'
+import { isAtLimit } from '../io/limit-alert.ts'
+import { overflow, UpstreamLimits } from './upstream-limits.ts'
 import { sharedTimers, TimerWheel } from '../io/timer-wheel.ts'
 import { gatewayPoolLimits } from './pool-limits.ts'
 import { acceptanceOf, TcpSession, type TcpLease } from './tcp-session.ts'
@@ -99,6 +100,7 @@ export class Upstream {
       limits: this.limits,
       failedBehindGateway: (endpoint, failure) => this.#failedBehindGateway(endpoint, failure),
       failed: (endpoint, timedOut, detail) => this.#failed(endpoint, timedOut, detail),
+      refused: (endpoint, failure) => this.#refused(endpoint, failure),
       awaitReturn: () => this.#awaitReturn(),
       isQuiet: () => this.#pool.isQuiet,
       surplus: late =>
@@ -291,7 +293,8 @@ export class Upstream {
       })
       const opened = await this.#tunnelDials.track(taken.first, dial)
       if (opened !== undefined) {
-        if (!opened.ok && this.#pool.mayUseAnyInstance(opened.failure)) ({ lease } = await this.#takeStream(undefined))
+        if (!opened.ok && this.#pool.mayUseAnyConnection(opened.failure))
+          ({ lease } = await this.#takeStream(this.limits.instances ? undefined : hash, opened.failure === overflow))
         if (lease === undefined) return this.#count(opened)
       }
     }
@@ -299,13 +302,13 @@ export class Upstream {
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
   }
 
-  /** Returns a stream of an open session, or else the endpoint to dial first. */
-  async #takeStream(hash: number | undefined): Promise<{ first?: Endpoint | undefined; lease?: TcpLease | undefined }> {
+  /** Returns a stream of an open session, or else the endpoint to dial first. `isFull`: a limit has just refused a further session. */
+  async #takeStream(hash: number | undefined, isFull = false): Promise<{ first?: Endpoint | undefined; lease?: TcpLease | undefined }> {
     const dialer = this.#dialer
     const tried = new Set<string>()
     while (dialer.multiplexesTcp() && tried.size < maxStreamAttempts) {
       const first = this.#pickForTunnel(tried, hash)
-      const instances = this.#isLocalTcp || first?.keyed ? 1 : (this.#plan.instances ?? 1)
+      const instances = isFull || this.#isLocalTcp || first?.keyed ? 1 : (this.#plan.instances ?? 1)
       const take = () => first && this.#tcp!.takeForTunnel(first, instances)
       let lease = take()
       if (lease === undefined && dialer.cpuBudget) {
@@ -418,7 +421,7 @@ export class Upstream {
   async #dialExtra(endpoint: Endpoint): Promise<Opened<Socket>> {
     const target = this.#dialer.target
     const dialled = this.#countPooled(await this.#dialer.connect(endpoint, target))
-    if (!dialled.ok && endpoint.keyed && dialled.wasConnected) this.#ejectInstance(endpoint.keyed.instance, dialled)
+    if (!dialled.ok && endpoint.keyed && dialled.wasConnected) this.#instanceFailed(endpoint.keyed.instance, dialled)
     if (!dialled.ok) return { ok: false, failure: { reset: dialled.reset } }
     const { stream } = dialled
     if (!this.#canPool(stream) || (target !== this.#dialer.target && !this.#dialer.accepts(stream))) {
@@ -462,7 +465,7 @@ export class Upstream {
     if (endpoint === undefined || this.#dialer.isIdle() || !this.#beginPooled()) return instances?.outlier.reached(address)
     const target = this.#dialer.target
     const dialled = this.#countPooled(await this.#dialer.connect(endpoint, target))
-    if (!dialled.ok) return this.#ejectInstance(instance!, dialled)
+    if (!dialled.ok) return this.#instanceFailed(instance!, dialled)
     this.#dialer.reached(endpoint, dialled.stream)
     this.#keep(dialled.stream, endpoint, target)
   }
@@ -470,17 +473,25 @@ export class Upstream {
   /** Handles a connection that a gateway has accepted, and that reached no instance. A gateway with a working connection is not ejected. */
   #failedBehindGateway(endpoint: Endpoint, failure: DialFailure): void {
     const timedOut = failure.reason === 'timeout'
-    if (endpoint.keyed) this.#ejectInstance(endpoint.keyed.instance, failure)
+    if (endpoint.keyed) this.#instanceFailed(endpoint.keyed.instance, failure)
     // After a timeout, the network may be down behind a local gateway, or the gateway may hang.
     if ((timedOut || !endpoint.keyed) && !this.#pool.responds(other => addressOf(other) === addressOf(endpoint)))
       this.#failed(endpoint, timedOut, failure.cause ?? failure.reason)
   }
 
-  /** An instance with a working connection is not ejected, because a limit on connections may have refused the new one. */
-  #ejectInstance(instance: Endpoint, { reason, cause = reason }: DialFailure): void {
+  /** Lets calls prefer other endpoints for a time. The caller cannot tell whether the limit is that of a gateway or of the instance. */
+  #refused(endpoint: Endpoint, failure: DialFailure): void {
+    this.limits.outlier.refused(addressOf(endpoint))
+    this.#probes.schedule(this.#plan.resource.connectTimeoutMs)
+    if (endpoint.keyed) this.#instanceFailed(endpoint.keyed.instance, failure)
+  }
+
+  /** An instance with a working connection is not ejected, because an Envoy does not say that a limit has refused the new one. */
+  #instanceFailed(instance: Endpoint, failure: DialFailure): void {
     if (this.#pool.responds(({ keyed }) => keyed?.instance.id === instance.id))
       return this.limits.instances?.outlier.reached(addressOf(instance))
-    this.limits.instanceFailed(instance, reason === 'timeout', cause)
+    if (isAtLimit(failure)) this.limits.instances?.outlier.refused(addressOf(instance))
+    else this.limits.instanceFailed(instance, failure.reason === 'timeout', failure.cause ?? failure.reason)
     this.#instanceProbes?.schedule(this.#plan.resource.connectTimeoutMs)
   }
 

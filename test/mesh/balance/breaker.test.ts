@@ -1,3 +1,4 @@
+// A breaker opens for a wait that grows with each trip.
 import t from 'tap'
 import { Breaker, type Backoff } from '../../../src/mesh/balance/breaker.ts'
 

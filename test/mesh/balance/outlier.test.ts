@@ -262,3 +262,25 @@ t.test('what is no address any more is forgotten', t => {
   t.equal(outlier.ejected, 0)
   t.end()
 })
+
+t.test('an address at a limit is not ejected, and is picked last for a time', async t => {
+  const { sources, outlier, picks } = scene(2)
+  outlier.refused('127.0.0.1:1')
+  t.equal(outlier.reaches([endpoint(1)]), true, 'it counts as reachable')
+  t.same(picks(2), [2, 2], 'the other address is preferred')
+  sources.atMs += 1000
+  t.same(picks(2), [1, 2], 'both are picked after the wait')
+  outlier.refused('127.0.0.1:1')
+  outlier.failed('127.0.0.1:2')
+  t.same(picks(2), [1, 1], 'it is preferred to an ejected address')
+})
+
+t.test('a probe that is refused at a limit does not end the ejection, and is repeated', async t => {
+  const { sources, outlier } = scene(1)
+  outlier.failed('127.0.0.1:1')
+  sources.atMs = outlier.nextProbeMs!
+  outlier.takeProbes(1000)
+  outlier.refused('127.0.0.1:1')
+  t.equal(outlier.doubts(endpoint(1)), true, 'the address stays ejected')
+  t.equal(outlier.nextProbeMs, sources.atMs + 1000, 'the next probe is due')
+})

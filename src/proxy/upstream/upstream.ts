@@ -9,7 +9,7 @@ import type { Dialed, DialFailure } from '../../lib/dial/connect.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
-import { Redeal } from '../../mesh/balance/redeal.ts'
+import { Rebalance } from '../../mesh/balance/rebalance.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import { addressOf, isBehindGateways, names, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
@@ -65,7 +65,7 @@ export class Upstream {
   readonly limits: UpstreamLimits
   readonly #dialer: UpstreamDialer
   /** Decides which connections are replaced because there are more instances behind gateways that choose among them. */
-  readonly #redeal = new Redeal()
+  readonly #rebalance = new Rebalance()
   /** Exactly one of these three pools exists, depending on the protocol. */
   readonly #http1: ConnectionPool<UpstreamStream, Socket> | undefined
   readonly #http2: ConnectionPool<Channel, Socket> | undefined
@@ -201,7 +201,7 @@ export class Upstream {
   #followInstances(): void {
     const { instances } = this.limits
     this.#pool.setMinConnections(this.#dialer.gateways?.minConnections ?? 1)
-    this.#redeal.update(instances ? undefined : this.#plan.instances)
+    this.#rebalance.update(instances ? undefined : this.#plan.instances)
     if (instances) this.#instanceProbes ??= new Probes(instances.outlier, address => this.#probeInstance(address))
     else {
       this.#instanceProbes?.close()
@@ -396,8 +396,8 @@ export class Upstream {
       silent: (address, isSilent) => outlier.silent(address, isSilent),
       checked: () => this.#dialer.sampleUse(),
       fenceSilent: () => this.#siblings.fenceSilent(),
-      replaceBeforeMs: () => this.#redeal.beforeMs,
-      drainedByServer: () => this.#redeal.lost(),
+      replaceBeforeMs: () => this.#rebalance.beforeMs,
+      drainedByServer: () => this.#rebalance.lost(),
       // TCP endpoints in this cluster always count as healthy here: a host that is cut off fails its health checks, but its database
       // sessions may still resume.
       isHealthy: endpoint => this.#isLocalTcp || this.#plan.endpoints.some(each => each.healthy && addressOf(each) === addressOf(endpoint)),

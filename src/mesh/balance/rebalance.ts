@@ -9,7 +9,7 @@
  */
 import { realSources, type Sources } from './picker.ts'
 
-export const redealLimits = {
+export const rebalanceLimits = {
   everyMs: 5000,
   /**
    * Delay between an increase in the number of instances and the rebalancing, so that the gateways learn of the new instances first. It is
@@ -24,7 +24,7 @@ export const redealLimits = {
   longestRestartMs: 300_000,
 } as const
 
-export class Redeal {
+export class Rebalance {
   readonly #sources: Sources
   #instances: number | undefined
   /** When connections next become due for replacement; 0 if no replacement is planned. */
@@ -41,7 +41,7 @@ export class Redeal {
   update(instances: number | undefined): void {
     const grew = instances !== undefined && this.#instances !== undefined && instances > this.#instances
     this.#instances = instances
-    if (grew) this.#after(redealLimits.settleMs)
+    if (grew) this.#after(rebalanceLimits.settleMs)
   }
 
   /** Records that the server closed a connection, or announced that it will. */
@@ -49,7 +49,7 @@ export class Redeal {
     // With a single instance, no connections to other instances exist that could be rebalanced.
     if (this.#instances === undefined || this.#instances < 2) return
     this.#lostMs = this.#sources.now()
-    this.#after(redealLimits.restartMs)
+    this.#after(rebalanceLimits.restartMs)
   }
 
   /** Connections opened before this time are due for replacement. */
@@ -60,14 +60,14 @@ export class Redeal {
     this.#beforeMs = now
     this.#dueMs = 0
     const awayMs = now - this.#lostMs
-    if (this.#lostMs > 0 && awayMs < redealLimits.longestRestartMs) this.#dueMs = now + Math.max(redealLimits.everyMs, awayMs / 2)
+    if (this.#lostMs > 0 && awayMs < rebalanceLimits.longestRestartMs) this.#dueMs = now + Math.max(rebalanceLimits.everyMs, awayMs / 2)
     else this.#lostMs = 0
     return this.#beforeMs
   }
 
   #after(ms: number): void {
     const soon = this.#sources.now() + ms * (1 + this.#sources.random())
-    const dueMs = this.#beforeMs === 0 ? soon : Math.max(soon, this.#beforeMs + redealLimits.everyMs)
+    const dueMs = this.#beforeMs === 0 ? soon : Math.max(soon, this.#beforeMs + rebalanceLimits.everyMs)
     this.#dueMs = this.#dueMs === 0 ? dueMs : Math.min(this.#dueMs, dueMs)
   }
 }

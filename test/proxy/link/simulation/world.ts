@@ -24,6 +24,9 @@ interface Event {
   run: (() => void) | undefined
 }
 
+/** A sidecar reads the real table of listeners before it dials its app. Simulated time must not pass meanwhile. */
+const unfinishedWork = new Set(['Immediate', 'FSReqPromise', 'CloseReq'])
+
 export class World {
   nowMs = 1000
   /** The host whose event is running. The network's own events have none. */
@@ -78,7 +81,7 @@ export class World {
     this.host = host
     const result = action()
     do await new Promise(resolve => setImmediate(resolve))
-    while (process.getActiveResourcesInfo().includes('Immediate'))
+    while (process.getActiveResourcesInfo().some(each => unfinishedWork.has(each)))
     return result
   }
 

@@ -9,7 +9,8 @@ import type { SidecarBinding } from '../control/binding.ts'
 import type { ConnectFailure, UpstreamStream } from '../http1/request-handler.ts'
 import { Channel } from '../upstream/http2-channel.ts'
 import { appChannelLimits, type Http2Limits } from '../http2/limits.ts'
-import { ConnectionPool, type PoolDialer } from '../upstream/connection-pool.ts'
+import { ConnectionPool } from '../upstream/connection-pool.ts'
+import type { PoolDialer } from '../upstream/pool-roles.ts'
 import { Http1Connection } from '../upstream/http1-connection.ts'
 import { appEndpoint, type AppDialer, type AppEndpoint } from './app-dialer.ts'
 
@@ -30,13 +31,15 @@ export interface ByCaller<Pool> {
 
 export function appPools(binding: Binding, dialer: AppDialer): ByCaller<AppPool> {
   const connection: PoolDialer<UpstreamStream, Socket>['connection'] = (socket, facts) => new Http1Connection(toRawSocket(socket), facts)
-  return byCaller(isPartner => new ConnectionPool({ ...dialerOf(binding, dialer, isPartner), connection }, { expectedRequests: 1 }))
+  return byCaller(
+    isPartner => new ConnectionPool({ ...dialerOf(binding, dialer, isPartner), connection }, { limits: { expectedRequests: 1 } }),
+  )
 }
 
 export function appHttp2Pools(binding: Binding, limits: Http2Limits, dialer: AppDialer): ByCaller<AppHttp2Pool> {
   const connection: PoolDialer<Channel, Socket>['connection'] = (socket, facts) => new Channel(socket, facts, appChannelLimits, limits)
   return byCaller(isPartner => {
-    const pool = new ConnectionPool({ ...dialerOf(binding, dialer, isPartner), connection }, { maxWaiting: maxWaitingHttp2 })
+    const pool = new ConnectionPool({ ...dialerOf(binding, dialer, isPartner), connection }, { limits: { maxWaiting: maxWaitingHttp2 } })
     pool.setMinConnections(http2Connections)
     return pool
   })

@@ -1,11 +1,10 @@
 /**
- * The connections of a pool to one address. Decides which one carries the next request, when an extra one is opened, and which are
- * replaced. The connections to each chosen instance behind a gateway form a group of their own, whose `gateway` judges the path for all.
+ * The connections of a pool to one address. Decides which one carries the next request, when an extra one is opened, and which are replaced.
  * Invariant: `ready` holds exactly the connections whose state is READY.
  */
 import type { Clock } from '../../lib/clock.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
-import { growsAt, needsRewarm, type PoolUse } from './demand.ts'
+import { growsAt } from './demand.ts'
 import type { PoolLimits } from './pool-limits.ts'
 import type { PooledConnection } from './pooled-connection.ts'
 
@@ -20,18 +19,13 @@ export interface Dial {
 /** Callbacks by which the connections to an address report to their pool. */
 export interface AddressOwner<Lease> {
   readonly clock: Clock
-  /** See `PoolGateways`. */
-  isSinglePath?(): boolean
   /** Called when the connection can accept another request. */
   available(connection: PooledConnection<Lease>): void
-  /** Called when a connection accepts no more requests. `byServer`: it is multiplexed, and its server closed it or announced that it will. */
-  draining(byServer: boolean): void
-  /** Called with true when every connection to the address has an overdue ping, and with false when that is no longer so. */
+  /** Called when a connection accepts no more requests. */
+  draining(): void
+  /** See `EndpointHealth` for these two. */
   silent(address: string, isSilent: boolean): void
-  /** Called when a connection to the endpoint has stopped answering, and nothing arrives on the others. */
-  lost(endpoint: Endpoint): void
-  stalled?(endpoint: Endpoint): void
-  completed(connection: PooledConnection<Lease>, bytes: number): void
+  stalled(endpoint: Endpoint): void
 }
 
 /**
@@ -39,107 +33,94 @@ export interface AddressOwner<Lease> {
  * usually does.
  */
 const serverIdleKeptMs = 600_000
-/**
- * A connection is lagging if its RTT exceeds, by `factor` and `marginMs`, both that of the best connection and its own shortest one. So
- * only a queue counts, and not a long path. The margin is wide, because the instance behind a lagging connection gets no requests.
- */
-const lagging = { factor: 1.5, marginMs: 100 } as const
 
 export class AddressConnections<Lease> {
   readonly address: string
   readonly all = new Set<PooledConnection<Lease>>()
-  /** The group of the address itself, whose connections name no instance. It is this group, unless this one leads to a chosen instance. */
-  readonly gateway: AddressConnections<Lease>
-  /** The groups of the chosen instances behind this address, by key. */
-  readonly instances = new Map<string, AddressConnections<Lease>>()
   readonly dials: Dial[] = []
   requests = 0
   /** The limit of concurrent requests on one connection, as the server last announced it. */
   serverRequests = Infinity
-  /** If true, one multiplexed connection stays open even without requests. */
-  isWarm = false
   /** Number of requests in progress at which another connection is opened. */
   growAt = 0
   /** Requests that the next connection is expected to carry. */
   expectedRequests: number
-  readonly #owner: AddressOwner<Lease>
-  readonly #limits: PoolLimits
-  readonly #ready: PooledConnection<Lease>[] = []
+  protected readonly limits: PoolLimits
   /** Minimum number of multiplexed connections, however few requests there are. */
-  #minConnections = 1
+  protected minConnections = 1
+  readonly #owner: AddressOwner<Lease>
+  /** The group that watches the network path. It is this one, unless several groups share the address. */
+  readonly #path: AddressConnections<Lease>
+  readonly #ready: PooledConnection<Lease>[] = []
   /** Most connections that are opened because the others carry transfers. */
   #spareConnections: number
   #hasLatePing = false
   #retryAtMs = 0
-  #rewarmAtMs = 0
   #isSilent = false
   #uses = 0
   #serverIdle = { ms: Infinity, untilMs: 0 }
 
-  constructor(address: string, owner: AddressOwner<Lease>, limits: PoolLimits, gateway?: AddressConnections<Lease>) {
+  constructor(address: string, owner: AddressOwner<Lease>, limits: PoolLimits, path?: AddressConnections<Lease>) {
     this.address = address
-    this.gateway = gateway ?? this
+    this.#path = path ?? this
     this.#owner = owner
-    this.#limits = limits
+    this.limits = limits
     this.#spareConnections = limits.maxConnections
     this.expectedRequests = limits.expectedRequests
   }
 
   get isUnused(): boolean {
-    return this.all.size === 0 && this.dials.length === 0 && this.instances.size === 0
+    return this.all.size === 0 && this.dials.length === 0
+  }
+
+  /** All connections over the path that this group watches. */
+  get connections(): PooledConnection<Lease>[] {
+    return [...this.all]
   }
 
   /** True if a connection to the address is silent or congested. The others are then pinged, too. */
   get hasLatePing(): boolean {
-    return this.gateway.#hasLatePing
-  }
-
-  /** True if a multiplexed connection accepts requests and answers its pings. */
-  get responds(): boolean {
-    return this.#multiplexed.some(({ isSilent }) => !isSilent)
+    return this.#path.#hasLatePing
   }
 
   get hasMinConnections(): boolean {
-    return this.#multiplexed.length >= this.#minConnections
+    return this.multiplexed.length >= this.minConnections
   }
 
   get isConnected(): boolean {
-    return this.#multiplexed.length > 0
+    return this.multiplexed.length > 0
   }
 
   /** Another connection may be opened for a request that waits. */
   get mayDial(): boolean {
-    return this.expectedRequests === 1 || this.#multiplexed.length + this.dials.length < this.#limits.maxConnections
+    return this.expectedRequests === 1 || this.multiplexed.length + this.dials.length < this.limits.maxConnections
   }
 
   /** True if another connection is being opened, or may be opened to reach the minimum number. */
   get mayGrow(): boolean {
-    return this.dials.length > 0 || (!this.hasMinConnections && this.nowMs() >= this.#retryAtMs)
+    return this.dials.length > 0 || (!this.hasMinConnections && this.mayRetry)
+  }
+
+  /** False for a time after an extra connection could not be opened. */
+  get mayRetry(): boolean {
+    return this.nowMs() >= this.#retryAtMs
   }
 
   /** The shortest round-trip time of the connections that respond; Infinity if none was measured. */
   get rttMs(): number {
-    return Math.min(...this.#multiplexed.map(({ link }) => (link!.isSilent ? 0 : link!.rttMs) || Infinity))
+    return Math.min(...this.multiplexed.map(({ link }) => (link!.isSilent ? 0 : link!.rttMs) || Infinity))
   }
 
   /** Returns the endpoint to dial if every connection carries a transfer, so that the next TCP connection finds a session without one. */
   get spareEndpoint(): Endpoint | undefined {
     if (this.growAt === Infinity) return undefined
-    const all = this.#multiplexed
+    const all = this.multiplexed
     return all.length < this.#spareConnections && all.every(({ hasTransfer }) => hasTransfer) ? all[0]?.endpoint : undefined
-  }
-
-  /** Returns true if the caller must open a connection now to keep the address warm, at most once per `rewarmMs`. */
-  takeRewarm(nowMs: number, use: PoolUse): boolean {
-    if (this.dials.length > 0 || this.expectedRequests === 1 || nowMs < this.#rewarmAtMs || !this.mayDial) return false
-    if (!needsRewarm(this.#multiplexed, use)) return false
-    this.#rewarmAtMs = nowMs + this.#limits.rewarmMs
-    return true
   }
 
   /** True if data arrived from the address within the last `heardMs`. */
   get isHeard(): boolean {
-    return this.gateway.withInstances.some(({ silentForMs, link }) => link?.isStalled === false && silentForMs < this.#limits.heardMs)
+    return this.#path.connections.some(({ silentForMs, link }) => link?.isStalled === false && silentForMs < this.limits.heardMs)
   }
 
   /**
@@ -165,27 +146,11 @@ export class AddressConnections<Lease> {
   }
 
   /**
-   * Chooses the best open connection to any instance behind this gateway for which `isUsable` holds. Equally good ones take turns, and come
-   * before the connections that name no instance, which only `mayGuess` allows.
-   */
-  chooseAnyInstance(fresh: boolean, isUsable: (instance: Endpoint) => boolean, mayGuess: boolean): PooledConnection<Lease> | undefined {
-    let best: PooledConnection<Lease> | undefined
-    for (const group of this.instances.values()) {
-      const connection = group.choose(fresh)
-      if (connection === undefined || !isUsable(connection.endpoint.keyed!.instance)) continue
-      if (best === undefined || connection.rank < best.rank || (connection.rank === best.rank && isBefore(connection, best)))
-        best = connection
-    }
-    const unkeyed = mayGuess ? this.choose(fresh) : undefined
-    return unkeyed !== undefined && (best === undefined || unkeyed.rank < best.rank) ? unkeyed : best
-  }
-
-  /**
    * Begins a request on a connection. Returns undefined if the connection has just broken; it is then drained, so `choose` does not return
    * it again.
    */
   lend(connection: PooledConnection<Lease>, fresh: boolean): Lease | undefined {
-    connection.lastUse = ++this.gateway.#uses
+    connection.lastUse = ++this.#path.#uses
     const lease = connection.open(fresh)
     if (lease === undefined) connection.drain()
     return lease
@@ -193,7 +158,7 @@ export class AddressConnections<Lease> {
 
   add(connection: PooledConnection<Lease>): void {
     this.all.add(connection)
-    this.expectedRequests = connection.isMultiplexed ? this.#limits.expectedRequests : 1
+    this.expectedRequests = connection.isMultiplexed ? this.limits.expectedRequests : 1
     this.ready(connection)
     if (connection.isMultiplexed) this.#drainReplaced()
     this.heard()
@@ -201,18 +166,18 @@ export class AddressConnections<Lease> {
   }
 
   /** `spare` limits the connections that are opened only because the others carry transfers. */
-  setMinConnections(count: number, spare = this.#limits.maxConnections): void {
-    const min = Math.min(count, this.#limits.maxConnections)
-    if (min === this.#minConnections && spare === this.#spareConnections) return
-    this.#minConnections = min
+  setMinConnections(count: number, spare = this.limits.maxConnections): void {
+    const min = Math.min(count, this.limits.maxConnections)
+    if (min === this.minConnections && spare === this.#spareConnections) return
+    this.minConnections = min
     this.#spareConnections = spare
     this.recount()
   }
 
   /** Records that an extra connection could not be opened, and delays the next attempt by `retryMs`. */
   extraFailed(): void {
-    this.#retryAtMs = this.nowMs() + this.#limits.retryMs
-    this.#recountAfter(this.#limits.retryMs)
+    this.#retryAtMs = this.nowMs() + this.limits.retryMs
+    this.#recountAfter(this.limits.retryMs)
   }
 
   /** Sets the key of the current TLS settings. Connections that were opened with another key are used only until there is one with this key. */
@@ -220,34 +185,31 @@ export class AddressConnections<Lease> {
     for (const connection of this.all) if (connection.key !== key) connection.expire()
     this.#drainReplaced()
     this.recount()
-    for (const group of this.instances.values()) group.setKey(key)
   }
 
-  /** Called periodically. Each call replaces at most one of the connections that were opened before `replaceBeforeMs`. */
-  check(nowMs: number, replaceBeforeMs: number): void {
+  /** Called periodically. */
+  check(nowMs: number): void {
+    this.checkConnections(nowMs)
+    this.checkPath()
+  }
+
+  protected checkConnections(nowMs: number): void {
     for (const connection of this.all) connection.check(nowMs)
     this.#drainReplaced()
-    if (replaceBeforeMs > 0) this.#replaceOne(replaceBeforeMs)
     this.recount()
-    if (this.gateway !== this) return
-    for (const group of this.instances.values()) group.check(nowMs, 0)
-    this.forgetUnusedInstances()
-    const all = this.withInstances
+  }
+
+  protected checkPath(): void {
+    const all = this.connections
     const multiplexed = all.filter(isOpenAndMultiplexed)
     const hasSilent = all.some(({ link }) => link?.isSilent === true && !link.isStalled)
     this.#hasLatePing = hasSilent || multiplexed.some(({ isCongested }) => isCongested)
     this.#setSilent(hasSilent && multiplexed.every(({ isSilent }) => isSilent))
-    if (this.isWarm) markLagging(multiplexed)
-    else for (const each of multiplexed) each.isLagging = false
-  }
-
-  forgetUnusedInstances(): void {
-    for (const [key, group] of this.instances) if (group.isUnused && this.nowMs() >= group.#retryAtMs) this.instances.delete(key)
   }
 
   /** Decides when the next connection is opened. Called when a connection opens, closes or expires. */
   recount(): void {
-    const { leavingMs, busyRequests } = this.#limits
+    const { leavingMs, busyRequests } = this.limits
     this.growAt = Infinity
     if (this.expectedRequests === 1 || this.dials.length > 0) return
     const nowMs = this.nowMs()
@@ -257,8 +219,8 @@ export class AddressConnections<Lease> {
       if (connection.state !== 'DRAINING') open += connection.isExpiring ? 0 : 1
       else if (nowMs - connection.drainingSinceMs < leavingMs) leaving += 1
     }
-    const isSinglePath = this.#owner.isSinglePath?.() === true
-    this.growAt = growsAt({ open, leaving, min: this.#minConnections, max: this.#limits.maxConnections, busyRequests, isSinglePath })
+    const { isSinglePath } = this
+    this.growAt = growsAt({ open, leaving, min: this.minConnections, max: this.limits.maxConnections, busyRequests, isSinglePath })
   }
 
   // Called by connections.
@@ -276,14 +238,9 @@ export class AddressConnections<Lease> {
     this.#serverIdle = { ms: idleMs, untilMs: this.nowMs() + serverIdleKeptMs }
   }
 
-  /**
-   * True if outlier detection may eject one more connection to this gateway. Each connection leads to one instance behind the gateway. Half
-   * of the instances must keep getting requests, so that errors at all of them do not put the whole load on one.
-   */
-  mayEject(instances: number): boolean {
-    const all = this.#multiplexed
-    const remaining = all.filter(({ isEjected }) => !isEjected).length - 1
-    return remaining >= Math.max(1, Math.floor(Math.min(all.length, instances) / 2))
+  /** True if outlier detection may eject one more connection. That helps only if the connections lead to different instances. */
+  mayEject(_instances: number): boolean {
+    return false
   }
 
   /** The server has announced its limit of concurrent requests for one connection. */
@@ -301,7 +258,7 @@ export class AddressConnections<Lease> {
   /** The connection was busy, and accepts requests again. */
   ready(connection: PooledConnection<Lease>): void {
     this.#ready.push(connection)
-    if (!connection.isMultiplexed && this.#ready.length > this.#limits.maxIdle) connection.drain()
+    if (!connection.isMultiplexed && this.#ready.length > this.limits.maxIdle) connection.drain()
     else this.#owner.available(connection)
   }
 
@@ -309,56 +266,52 @@ export class AddressConnections<Lease> {
     this.#owner.available(connection)
   }
 
-  draining(connection: PooledConnection<Lease>, byServer: boolean): void {
+  /** `byServer`: the server has closed the connection, or announced that it will. */
+  draining(connection: PooledConnection<Lease>, _byServer: boolean): void {
     const at = this.#ready.indexOf(connection)
     if (at >= 0) this.#ready.splice(at, 1)
-    if (connection.isMultiplexed) this.#recountAfter(this.#limits.leavingMs)
-    this.#owner.draining(byServer && connection.isMultiplexed)
+    if (connection.isMultiplexed) this.#recountAfter(this.limits.leavingMs)
+    this.#owner.draining()
   }
 
   /** True if the pool keeps this connection open although it is idle. */
-  keepsWarm(connection: PooledConnection<Lease>): boolean {
-    return this.isWarm && this.#multiplexed.at(-1) === connection
+  keepsIdle(_connection: PooledConnection<Lease>): boolean {
+    return false
   }
 
   /** True if there are other connections, and each carries a transfer. */
   isSpare(connection: PooledConnection<Lease>): boolean {
-    const others = this.#multiplexed.filter(each => each !== connection)
+    const others = this.multiplexed.filter(each => each !== connection)
     return others.length > 0 && others.every(({ hasTransfer }) => hasTransfer)
   }
 
   /** A request has ended. `bytes` is the amount that the connection has transferred since the previous request ended. */
-  completed(connection: PooledConnection<Lease>, bytes: number): void {
-    this.#owner.completed(connection, bytes)
-  }
+  completed(_connection: PooledConnection<Lease>, _bytes: number): void {}
 
   /** A response has arrived, so the address is not silent, whatever the last check has found. */
   heard(): void {
-    this.gateway.#setSilent(false)
+    this.#path.#setSilent(false)
   }
 
   /** Call this before any request on the connection is retried. */
   stalled({ endpoint }: PooledConnection<Lease>): void {
-    this.#owner.stalled?.(endpoint)
-    if (!this.isHeard) this.#owner.lost(endpoint)
+    this.#owner.stalled(endpoint)
   }
 
   closed(connection: PooledConnection<Lease>): void {
     this.all.delete(connection)
-    if (this.all.size === 0 && this.gateway.withInstances.length === 0) this.heard()
+    if (this.all.size === 0 && this.#path.connections.length === 0) this.heard()
     this.recount()
   }
 
   /** The multiplexed connections that are not draining. */
-  get #multiplexed(): PooledConnection<Lease>[] {
+  protected get multiplexed(): PooledConnection<Lease>[] {
     return [...this.all].filter(isOpenAndMultiplexed)
   }
 
-  /** The connections of this group, and of the instances behind it. */
-  get withInstances(): PooledConnection<Lease>[] {
-    const connections = [...this.all]
-    for (const { all } of this.instances.values()) connections.push(...all)
-    return connections
+  /** True if all connections would share one path, so that a second one helps only with concurrent requests. */
+  protected get isSinglePath(): boolean {
+    return false
   }
 
   /** Calls `recount` now, and again after `ms`, when another connection may be opened. */
@@ -369,21 +322,9 @@ export class AddressConnections<Lease> {
   }
 
   #drainReplaced(): void {
-    const multiplexed = this.#multiplexed
+    const multiplexed = this.multiplexed
     if (multiplexed.every(({ isExpiring }) => isExpiring)) return
     for (const connection of multiplexed) if (connection.isExpiring) connection.drain()
-  }
-
-  /**
-   * Replaces one connection that was opened before `beforeMs`, but only after the previous replacement is open. If it is the only
-   * connection, it keeps serving until its own replacement is open.
-   */
-  #replaceOne(beforeMs: number): void {
-    const current = this.#multiplexed.filter(({ isExpiring, isSilent, isAvoided }) => !isExpiring && !isSilent && !isAvoided)
-    if (current.length < this.#minConnections) return
-    const due = current.find(({ openedAtMs }) => openedAtMs < beforeMs)
-    if (current.length === 1) due?.expire()
-    else due?.drain()
   }
 
   #setSilent(isSilent: boolean): void {
@@ -393,25 +334,14 @@ export class AddressConnections<Lease> {
   }
 }
 
-function isOpenAndMultiplexed({ isMultiplexed, state }: PooledConnection): boolean {
+export function isOpenAndMultiplexed({ isMultiplexed, state }: PooledConnection): boolean {
   return isMultiplexed && state !== 'DRAINING'
-}
-
-function markLagging(connections: readonly PooledConnection[]): void {
-  const lagOf = ({ link, requests }: PooledConnection) => (requests > 0 ? link!.lagMs : link!.rttMs)
-  const leastMs = Math.min(...connections.map(each => (each.isSilent ? 0 : lagOf(each)) || Infinity))
-  for (const each of connections) {
-    const link = each.link!
-    each.isLagging = lagOf(each) > Math.max(leastMs, link.shortestSampleMs) * lagging.factor + lagging.marginMs
-    // The delay may have been a brief pause of either end. Without traffic, the next routine ping would show that only after many seconds.
-    if (each.isLagging && !link.isBusy && !link.isIdle) link.ping()
-  }
 }
 
 /**
  * True if `one` is preferred: it has fewer requests, or as many and was used less recently. Equal connections take turns because each may
  * lead to another instance.
  */
-function isBefore(one: PooledConnection, other: PooledConnection): boolean {
+export function isBefore(one: PooledConnection, other: PooledConnection): boolean {
   return one.load < other.load || (one.load === other.load && one.lastUse < other.lastUse)
 }

@@ -9,7 +9,7 @@ export interface PoolDemand {
   max: number
   /** Concurrent requests for each connection. */
   busyRequests: number
-  /** See `PoolGateways`. */
+  /** See `PoolGateways` in gateway-pool.ts. */
   isSinglePath: boolean
 }
 

@@ -5,7 +5,7 @@
  */
 import type { PeerInstances } from '../../mesh/balance/peer-instances.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
-import type { AddressConnections } from './address-connections.ts'
+import type { GatewayConnections } from './gateway-connections.ts'
 
 export interface InstanceChoice {
   /** The endpoint whose connections the request takes or waits for. */
@@ -17,7 +17,7 @@ export interface InstanceChoice {
 /** `group` has the connections to `chosen`, of which none is at once as good as any other could be. */
 export function substituteFor<Lease>(
   chosen: Endpoint,
-  group: AddressConnections<Lease>,
+  group: GatewayConnections<Lease>,
   instances: PeerInstances,
   fresh: boolean,
 ): InstanceChoice {

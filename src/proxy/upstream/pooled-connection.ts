@@ -208,8 +208,8 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
     const { openedAtMs, expiresAtMs, group } = this.facts
     const isUnused = this.idleSinceMs > 0 && nowMs - this.idleSinceMs > this.idleLimitMs
     // A quiet connection is replaced at its next call, because handshakes would cost more than its pings.
-    if (this.isQuiet && group.keepsWarm(this)) return
-    if (nowMs >= expiresAtMs || (isUnused && !group.keepsWarm(this) && !group.isSpare(this))) this.drain()
+    if (this.isQuiet && group.keepsIdle(this)) return
+    if (nowMs >= expiresAtMs || (isUnused && !group.keepsIdle(this) && !group.isSpare(this))) this.drain()
     else if (!this.isExpiring && nowMs >= expiresAtMs - (expiresAtMs - openedAtMs) * expiringShare) this.expire()
   }
 

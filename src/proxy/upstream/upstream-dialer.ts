@@ -22,7 +22,7 @@ import type { ProofChannel } from '../io/proof-channel.ts'
 import { MuxStream } from '../mux/stream.ts'
 import { readBundle } from '../identity/peer-identity.ts'
 import { renewCertificates } from '../identity/renewal.ts'
-import type { Opened } from './connection-pool.ts'
+import type { Opened } from './pool-roles.ts'
 import { isthmusHttp2 } from '../http2/alpn.ts'
 import {
   muxProtocol,

@@ -6,7 +6,7 @@ import { RingHash } from '../../mesh/balance/ring-hash.ts'
 import { pickable, type Picker } from '../../mesh/balance/picker.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { addressOf, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
-import type { PoolGateways } from './connection-pool.ts'
+import type { PoolGateways } from './gateway-pool.ts'
 import { runLimits } from './sticky-run.ts'
 import { minGatewayConnections } from './upstream-limits.ts'
 

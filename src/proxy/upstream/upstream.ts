@@ -1,6 +1,6 @@
 /**
  * One upstream of a sidecar: its endpoints, its limits and the connections to it. The dialer (upstream-dialer.ts) opens connections, and the pool
- * (connection-pool.ts) assigns them to requests. With a new leaf or new roots, connections are replaced. They are closed at once only if their server is no
+ * (gateway-pool.ts) assigns them to requests. With a new leaf or new roots, connections are replaced. They are closed at once only if their server is no
  * longer trusted.
  */
 import type { Socket } from 'node:net'
@@ -21,7 +21,9 @@ import { linkLimits } from '../link/timing.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { headStartMs } from '../../lib/dial/race.ts'
 import { Probes } from './probes.ts'
-import { ConnectionPool, type Opened, type PoolDialer, type Verdict } from './connection-pool.ts'
+import type { Verdict } from './connection-pool.ts'
+import { GatewayPool, type GatewayParts } from './gateway-pool.ts'
+import type { EndpointHealth, Opened, PoolCircuit, PoolDialer } from './pool-roles.ts'
 import { Http1Connection } from './http1-connection.ts'
 import { MuxConnection } from './mux-connection.ts'
 import { Channel } from './http2-channel.ts'
@@ -67,9 +69,9 @@ export class Upstream {
   /** Decides which connections are replaced because there are more instances behind gateways that choose among them. */
   readonly #rebalance = new Rebalance()
   /** Exactly one of these three pools exists, depending on the protocol. */
-  readonly #http1: ConnectionPool<UpstreamStream, Socket> | undefined
-  readonly #http2: ConnectionPool<Channel, Socket> | undefined
-  readonly #tcp: ConnectionPool<TcpLease, Socket> | undefined
+  readonly #http1: GatewayPool<UpstreamStream, Socket> | undefined
+  readonly #http2: GatewayPool<Channel, Socket> | undefined
+  readonly #tcp: GatewayPool<TcpLease, Socket> | undefined
   readonly #siblings = new SiblingConnections()
   readonly #tunnelDials = new TunnelDials(sharedTimers.clock)
   readonly #probes: Probes
@@ -90,8 +92,6 @@ export class Upstream {
 
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: UpstreamParts) {
     const { metrics, logger, http2Limits } = parts
-    // Over a reverse session, a new connection takes one round trip, as the confirmation of a quiet one does.
-    const staysWarm = (wasUsed: boolean) => parts.staysWarm?.(wasUsed) !== false && !this.#plan.isReverse
     this.#plan = plan
     const { name } = plan
     this.limits = new UpstreamLimits(plan, metrics, logger)
@@ -114,8 +114,17 @@ export class Upstream {
     this.#showTier()
     const [limits, timers] = isBehindGateways(plan.resource) ? [gatewayPoolLimits, gatewayTimers] : [{}, sharedTimers]
     const outageToleranceMs = () => parts.outageToleranceMs?.() ?? (this.#isLocalTcp ? linkLimits.localTcpToleranceMs : undefined)
-    const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection']) =>
-      new ConnectionPool({ ...this.#poolDialer(), outageToleranceMs, staysWarm, connection }, limits, timers)
+    const gatewayParts: GatewayParts = {
+      gateways: () => (this.#tcp === undefined || this.#dialer.multiplexesTcp() ? this.#dialer.gateways : undefined),
+      // Over a reverse session, a new connection takes one round trip, as the confirmation of a quiet one does.
+      staysWarm: wasUsed => parts.staysWarm?.(wasUsed) !== false && !this.#plan.isReverse,
+      siblings: this.#siblings,
+      rebalance: this.#rebalance,
+    }
+    const poolOf = <Lease extends object>(connection: PoolDialer<Lease, Socket>['connection']) => {
+      const dialer = this.#poolDialer<Lease>((socket, facts) => connection(socket, { ...facts, outageToleranceMs }))
+      return new GatewayPool(dialer, gatewayParts, { limits, timers, circuit: this.#poolCircuit(), health: this.#endpointHealth() })
+    }
     const sibling = <C extends Sibling & (Channel | MuxConnection | TcpSession)>(made: C, socket: Socket) => {
       this.#dialer.allowRenewal(socket, made)
       return this.#dialer.gateways ? this.#siblings.add(made, socket) : made
@@ -365,44 +374,54 @@ export class Upstream {
     return this.#tcp !== undefined && this.#dialer.gateways === undefined
   }
 
-  get #pool(): ConnectionPool<UpstreamStream, Socket> | ConnectionPool<Channel, Socket> | ConnectionPool<TcpLease, Socket> {
+  get #pool(): GatewayPool<UpstreamStream, Socket> | GatewayPool<Channel, Socket> | GatewayPool<TcpLease, Socket> {
     return (this.#http1 ?? this.#http2 ?? this.#tcp)!
   }
 
-  /** Returns the callbacks by which the pool chooses endpoints, opens connections and counts them. */
-  #poolDialer(): Omit<PoolDialer<never, Socket>, 'connection'> {
-    const { circuit, outlier } = this.limits
+  #poolDialer<Lease>(connection: PoolDialer<Lease, Socket>['connection']): PoolDialer<Lease, Socket> {
     return {
       pick: (attempts, fresh) =>
         (fresh ? this.#dialer.pick(attempts.tried, attempts.hash) : undefined) ??
         this.#dialer.pick(noneTried, attempts.hash) ??
         this.#dialer.noEndpoint,
-      awaitReturn: () => this.#awaitReturn(),
-      needsNewConnection: endpoint => outlier.doubts(endpoint),
+      dial: (first, isExtra, hash) => (isExtra ? this.#dialExtra(first) : this.#dialForRequests(first, hash)),
+      connection,
+    }
+  }
+
+  #poolCircuit(): PoolCircuit {
+    const { circuit } = this.limits
+    return {
       beginConnection: () => {
         if (this.#beginPooled()) return 'begun'
         return circuit.connections > 0 ? 'later' : this.limits.over('connections')
       },
-      dial: async (first, hash) => {
-        if (this.#dialer.cpuBudget) await this.#dialer.cpuBudget.awaitTurn()
-        return this.#count(await this.#dialer.dial(first, hash))
-      },
-      dialExtra: endpoint => this.#dialExtra(endpoint),
       beginPending: () => (circuit.beginPending() ? undefined : this.limits.over('pending')),
       endPending: () => circuit.endPending(),
-      // Ejects the endpoint before its requests are retried, so that they go elsewhere.
-      lost: endpoint => this.#failed(endpoint, true, 'an open connection went silent'),
-      stalled: endpoint => this.limits.stalled(endpoint),
-      silent: (address, isSilent) => outlier.silent(address, isSilent),
-      checked: () => this.#dialer.sampleUse(),
-      fenceSilent: () => this.#siblings.fenceSilent(),
-      replaceBeforeMs: () => this.#rebalance.beforeMs,
-      drainedByServer: () => this.#rebalance.lost(),
+    }
+  }
+
+  #endpointHealth(): EndpointHealth {
+    const { outlier } = this.limits
+    return {
+      doubts: endpoint => outlier.doubts(endpoint),
       // TCP endpoints in this cluster always count as healthy here: a host that is cut off fails its health checks, but its database
       // sessions may still resume.
       isHealthy: endpoint => this.#isLocalTcp || this.#plan.endpoints.some(each => each.healthy && addressOf(each) === addressOf(endpoint)),
-      gateways: () => (this.#tcp === undefined || this.#dialer.multiplexesTcp() ? this.#dialer.gateways : undefined),
+      awaitReturn: () => this.#awaitReturn(),
+      stalled: endpoint => {
+        this.limits.stalled(endpoint)
+        // Ejects the endpoint before its requests are retried, so that they go elsewhere.
+        this.#failed(endpoint, true, 'an open connection went silent')
+      },
+      silent: (address, isSilent) => outlier.silent(address, isSilent),
+      checked: () => this.#dialer.sampleUse(),
     }
+  }
+
+  async #dialForRequests(first: Endpoint, hash: number | undefined): Promise<Opened<Socket>> {
+    if (this.#dialer.cpuBudget) await this.#dialer.cpuBudget.awaitTurn()
+    return this.#count(await this.#dialer.dial(first, hash))
   }
 
   /** Publishes the gauge of the locality tier in use. Only upstreams that prefer near endpoints have one. */

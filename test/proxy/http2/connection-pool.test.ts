@@ -8,6 +8,10 @@ import { defaultHttp2Limits, upstreamChannelLimits, type ChannelLimits } from '.
 import { systemClock } from '../../../src/lib/clock.ts'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'
+import { addressOf } from '../../../src/mesh/snapshot/snapshot.ts'
+import { GatewayPool, type GatewayParts } from '../../../src/proxy/upstream/gateway-pool.ts'
+import { alwaysHealthy, type EndpointHealth, type PoolDialer } from '../../../src/proxy/upstream/pool-roles.ts'
+import { SiblingConnections } from '../../../src/proxy/upstream/sibling-connections.ts'
 import type { PoolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { errorCode } from '../../../src/proxy/http2/wire/frames.ts'
 import type { Http2Stream, StreamOwner } from '../../../src/proxy/http2/wire/stream.ts'
@@ -18,39 +22,39 @@ import { startRelay } from '../../support/network/relay.ts'
 import { startApp } from './scene.ts'
 
 type Pool = ConnectionPool<Channel, Socket>
-type Limits = Partial<ChannelLimits & PoolLimits> & { wanted?: number; checkMs?: number }
+type Limits = Partial<ChannelLimits & PoolLimits> & { wanted?: number; checkMs?: number; rebalance?: GatewayParts['rebalance'] }
 
-function open(ports: number[], { wanted = 4, checkMs = 500, ...limits }: Limits = {}) {
+function open(ports: number[], { wanted = 4, checkMs = 500, rebalance, ...limits }: Limits = {}) {
   const state = {
     dials: 0,
     down: false,
-    replaceBefore: 0,
     silent: [] as boolean[],
     lost: [] as number[],
     sockets: [] as Socket[],
   }
   const endpoints = ports.map(port => endpointAt(port))
   let turn = 0
-  const pool: Pool = new ConnectionPool(
-    {
-      pick: () => endpoints[turn++ % endpoints.length]!,
-      dial: first =>
-        new Promise(resolve => {
-          state.dials += 1
-          if (state.down) return resolve({ ok: false, failure: { reset: 'remote connection failure' } })
-          const socket = connect({ port: first.port, host: '127.0.0.1', noDelay: true })
-          state.sockets.push(socket)
-          socket.once('error', () => resolve({ ok: false, failure: { reset: 'remote connection failure' } }))
-          socket.once('connect', () => resolve({ ok: true, stream: socket, endpoint: first }))
-        }),
-      connection: (socket, facts) => new Channel(socket, facts, { ...upstreamChannelLimits, ...limits }, defaultHttp2Limits),
-      lost: endpoint => state.lost.push(endpoint.port),
-      silent: (_, isSilent) => state.silent.push(isSilent),
-      replaceBeforeMs: () => state.replaceBefore,
-    },
-    limits,
-    new TimerWheel(systemClock, checkMs),
-  )
+  const dialer: PoolDialer<Channel, Socket> = {
+    pick: () => endpoints[turn++ % endpoints.length]!,
+    dial: first =>
+      new Promise(resolve => {
+        state.dials += 1
+        if (state.down) return resolve({ ok: false, failure: { reset: 'remote connection failure' } })
+        const socket = connect({ port: first.port, host: '127.0.0.1', noDelay: true })
+        state.sockets.push(socket)
+        socket.once('error', () => resolve({ ok: false, failure: { reset: 'remote connection failure' } }))
+        socket.once('connect', () => resolve({ ok: true, stream: socket, endpoint: first }))
+      }),
+    connection: (socket, facts) => new Channel(socket, facts, { ...upstreamChannelLimits, ...limits }, defaultHttp2Limits),
+  }
+  const health: EndpointHealth = {
+    ...alwaysHealthy,
+    stalled: endpoint => pool.isHeard(addressOf(endpoint)) || state.lost.push(endpoint.port),
+    silent: (_, isSilent) => state.silent.push(isSilent),
+  }
+  const options = { limits, timers: new TimerWheel(systemClock, checkMs), health }
+  const parts = rebalance && { gateways: () => undefined, staysWarm: () => true, siblings: new SiblingConnections(), rebalance }
+  const pool: Pool = parts ? new GatewayPool(dialer, parts, options) : new ConnectionPool(dialer, options)
   pool.setKey('first')
   pool.setMinConnections(wanted)
   return { pool, state }
@@ -299,13 +303,14 @@ t.test('connections that are due are replaced one after another, each once, and 
   const app = await startApp(stream => stream.respond({ ':status': 200 }))
   t.teardown(() => app.close())
   for (const wanted of [1, 3]) {
-    const { pool, state } = open([app.port], { wanted, checkMs: 10, leavingMs: 10 })
+    const rebalance = { beforeMs: 0, lost() {} }
+    const { pool, state } = open([app.port], { wanted, checkMs: 10, leavingMs: 10, rebalance })
     const requests: Request[] = []
     while (state.dials < wanted || requests.length < wanted) {
       requests.push(new Request(await take(pool)))
       await once(requests.at(-1)!, 'response')
     }
-    state.replaceBefore = performance.now()
+    rebalance.beforeMs = performance.now()
     const ask = async () => (await take(pool)).release()
     await until(async () => (await ask(), state.dials === 2 * wanted))
     for (let i = 0; i < 10; i += 1) {

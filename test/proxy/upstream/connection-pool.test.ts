@@ -7,6 +7,7 @@ import type { UpstreamStream } from '../../../src/proxy/http1/request-handler.ts
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
 import { ConnectionPool } from '../../../src/proxy/upstream/connection-pool.ts'
 import { Http1Connection } from '../../../src/proxy/upstream/http1-connection.ts'
+import { unlimited } from '../../../src/proxy/upstream/pool-roles.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { endpointAt } from '../../support/scenes/proxy-scene.ts'
 
@@ -17,14 +18,14 @@ const refused = { reset: 'remote connection failure' }
 /** A pool whose requests go to `state.endpoint`. */
 function start(clock = new FakeClock(), idleMs = limits.idleMs) {
   const state = { endpoint: one as Endpoint, dials: 0, most: Infinity, open: 0, isDown: false }
+  const beginConnection = () => {
+    if (state.open >= state.most) return 'later'
+    state.open += 1
+    return 'begun'
+  }
   const pool = new ConnectionPool<UpstreamStream, PassThrough>(
     {
       pick: () => state.endpoint,
-      beginConnection: () => {
-        if (state.open >= state.most) return 'later'
-        state.open += 1
-        return 'begun'
-      },
       dial: async endpoint => {
         state.dials += 1
         const stream = new PassThrough()
@@ -41,8 +42,7 @@ function start(clock = new FakeClock(), idleMs = limits.idleMs) {
       },
       connection: (stream, facts) => new Http1Connection(stream, facts),
     },
-    { ...limits, idleMs },
-    new TimerWheel(clock, 10),
+    { limits: { ...limits, idleMs }, timers: new TimerWheel(clock, 10), circuit: { ...unlimited, beginConnection } },
   )
   pool.setKey('first')
   const take = async (endpoint = one, fresh = false): Promise<UpstreamStream> => {

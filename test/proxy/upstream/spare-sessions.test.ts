@@ -3,7 +3,10 @@ import type { Socket } from 'node:net'
 import { Duplex } from 'node:stream'
 import t, { type Test } from 'tap'
 import { TimerWheel } from '../../../src/proxy/io/timer-wheel.ts'
-import { ConnectionPool, type PoolGateways } from '../../../src/proxy/upstream/connection-pool.ts'
+import { Rebalance } from '../../../src/mesh/balance/rebalance.ts'
+import { GatewayPool, type PoolGateways } from '../../../src/proxy/upstream/gateway-pool.ts'
+import { alwaysHealthy } from '../../../src/proxy/upstream/pool-roles.ts'
+import { SiblingConnections } from '../../../src/proxy/upstream/sibling-connections.ts'
 import { gatewayPoolLimits, poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { TcpSession, transferLimits, type TcpLease } from '../../../src/proxy/upstream/tcp-session.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
@@ -17,16 +20,14 @@ function start(t: Test, gateways?: PoolGateways) {
   const silences: boolean[] = []
   const clock = new FakeClock()
   const timers = new TimerWheel(clock)
-  const pool = new ConnectionPool<TcpLease, Socket>(
+  const pool = new GatewayPool<TcpLease, Socket>(
+    { pick: () => endpoint, dial, connection: (socket, facts) => new TcpSession(socket, facts, timers, undefined) },
+    { gateways: () => gateways, staysWarm: () => true, siblings: new SiblingConnections(), rebalance: new Rebalance() },
     {
-      pick: () => endpoint,
-      dial,
-      gateways: () => gateways,
-      silent: (_, isSilent) => void silences.push(isSilent),
-      connection: (socket, facts) => new TcpSession(socket, facts, timers, undefined),
+      limits: gateways ? gatewayPoolLimits : {},
+      timers,
+      health: { ...alwaysHealthy, silent: (_, isSilent) => void silences.push(isSilent) },
     },
-    gateways ? gatewayPoolLimits : {},
-    timers,
   )
   t.teardown(() => pool.close())
   const first = pool.addAndTake(newSocket(), endpoint)!
@@ -71,6 +72,8 @@ t.test('an idle pool replaces a session whose ping is late, unless a new one wou
       isSinglePath,
       warm: [endpoint],
       minConnections: 1,
+      instances: undefined,
+      minPerInstance: 1,
       maxRun: 1,
       isAsGood: () => true,
       measured() {},

@@ -11,7 +11,7 @@ import { defaultBalance } from '../../../src/mesh/routing/balance-settings.ts'
 import type { UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { linkLimits } from '../../../src/proxy/link/timing.ts'
 import { windowBudget } from '../../../src/proxy/link/stream-window.ts'
-import { AddressConnections } from '../../../src/proxy/upstream/address-connections.ts'
+import { GatewayConnections } from '../../../src/proxy/upstream/gateway-connections.ts'
 import { poolLimits } from '../../../src/proxy/upstream/pool-limits.ts'
 import { setLimits } from '../../support/limits.ts'
 import {
@@ -195,7 +195,7 @@ for (const protocol of ['http', 'http2', 'tcp']) {
     setLimits(t, poolLimits, { rewarmMs: 0 })
     setLimits(t, linkLimits, { quietMs: 0 })
     const { ways, send } = await start(t, protocol, [0])
-    const rewarms = t.capture(AddressConnections.prototype, 'takeRewarm', Reflect.get(AddressConnections.prototype, 'takeRewarm'))
+    const rewarms = t.capture(GatewayConnections.prototype, 'takeRewarm', Reflect.get(GatewayConnections.prototype, 'takeRewarm'))
     await send('/1')
     rewarms()
     ways[0]!.cut()

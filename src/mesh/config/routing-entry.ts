@@ -82,6 +82,8 @@ export const RouteDestination = z.object({
   prefixRewrite: z.string().optional(),
   requestTimeoutMs: duration('RequestTimeout').optional(),
   idleTimeoutMs: duration('IdleTimeout').optional(),
+  /** Limits each attempt's wait for the response head. Consul does not have this field. */
+  perTryTimeoutMs: duration('PerTryTimeout').optional(),
   numRetries: z.number().int().optional(),
   retryOnConnectFailure: z.boolean().optional(),
   retryOn: z.array(z.string()).optional(),
@@ -128,6 +130,9 @@ export type ServiceSplitter = z.infer<typeof ServiceSplitter>
 export function scaledWeight(weight: number): number {
   return Math.round(weight * 100)
 }
+
+/** How long a caller waits for a response head if no entry sets `RequestTimeout`. */
+export const defaultRequestTimeoutMs = 15_000
 
 /** Converts an entry's timeout (0: use the default; negative: no timeout) into a plan's (undefined: use the default; 0: no timeout). */
 export function plannedTimeout(ms: number | undefined): number | undefined {

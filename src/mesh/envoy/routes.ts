@@ -2,6 +2,7 @@
 import type { HashPolicy } from '../routing/balance-settings.ts'
 import type { HeaderModifiers } from '../config/entry-members.ts'
 import {
+  defaultRequestTimeoutMs,
   plannedTimeout,
   scaledWeight,
   type QueryMatch,
@@ -149,12 +150,12 @@ export class Called {
           ...ofHost(definition.requestHeaders),
         }))
       : ofHost() && [{ name: all[0]!.cluster, weight: 1, ...ofHost() }]
-    const { prefixRewrite, requestTimeoutMs, idleTimeoutMs } = destination
+    const { prefixRewrite, requestTimeoutMs, idleTimeoutMs, perTryTimeoutMs } = destination
     const timeoutMs = plannedTimeout(requestTimeoutMs) ?? all.find(each => each.timeoutMs !== undefined)?.timeoutMs
     return {
       ...(clusters ? { weighted_clusters: { clusters } } : { cluster: all[0]!.cluster }),
       prefix_rewrite: prefixRewrite || undefined,
-      ...withTimeout(timeoutMs, { ...retriesOf(destination), ...retryingUnreached, ...atAnotherEndpoint }),
+      ...withTimeout(timeoutMs, { ...retriesOf(destination), ...retryingUnreached, ...atAnotherEndpoint }, plannedTimeout(perTryTimeoutMs)),
       idle_timeout: seconds(plannedTimeout(idleTimeoutMs)),
       hash_policy: all.find(each => each.hashPolicies.length > 0)?.hashPolicies.map(hashPolicyOf),
     }
@@ -218,13 +219,14 @@ const atAnotherEndpoint = {
 /**
  * Returns the timeout and retry policy of a route. The default timeout limits only the wait for a response to begin, which is Envoy's
  * per-try timeout. A route that retries timeouts uses Envoy's timeout for the whole response instead, or a slow request would be sent
- * twice.
+ * twice. `perTryMs` is the route's own `PerTryTimeout`.
  */
-export function withTimeout(timeoutMs: number | undefined, retry_policy?: Json): Json {
+export function withTimeout(timeoutMs: number | undefined, retry_policy?: Json, perTryMs?: number): Json {
   const conditions = typeof retry_policy?.['retry_on'] === 'string' ? retry_policy['retry_on'].split(',') : []
   const retriesTimeouts = conditions.some(each => ['5xx', 'gateway-error', 'reset'].includes(each))
-  if (timeoutMs !== undefined || retriesTimeouts) return { timeout: seconds(timeoutMs), retry_policy }
-  return { timeout: '0s', retry_policy: { ...retry_policy, per_try_timeout: '15s' } }
+  const limiting = (ms: number | undefined) => (ms ? { ...retry_policy, per_try_timeout: seconds(ms) } : retry_policy)
+  if (timeoutMs !== undefined || retriesTimeouts) return { timeout: seconds(timeoutMs), retry_policy: limiting(perTryMs) }
+  return { timeout: '0s', retry_policy: limiting(Math.min(perTryMs ?? Infinity, defaultRequestTimeoutMs)) }
 }
 
 function retriesOf({ numRetries = 0, retryOn = [], retryOnConnectFailure, retryOnStatusCodes = [] }: RouteDestination): Json {

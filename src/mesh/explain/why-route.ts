@@ -9,6 +9,7 @@ import { failoverLimits, firstTarget, followHealth } from '../balance/failover.t
 import { forwarded } from '../routing/forwarded.ts'
 import { isDenial, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
+import type { Route } from '../config/routing-entry.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
 import { isSameName, shown } from '../names/service-name.ts'
@@ -57,7 +58,8 @@ export function explainRoute(
       targets: [],
     }
   }
-  if (plan.routing.table !== undefined) steps.push(routeStep(taken, plan.routing.routes.length, from))
+  const written = chain.nodes[chain.startNode]?.routes?.[plan.routing.routes.indexOf(taken)]?.definition
+  if (written !== undefined) steps.push(routeStep(taken, written, plan.routing.routes.length, from))
   const splits = taken.next.kind === 'split' ? taken.next.splits : [undefined]
   const targets: ReachedTarget[] = []
   const choose = (split: SplitPlan) => chooseTarget(split.resolver, plan, upstreams, request)
@@ -104,12 +106,18 @@ function chainStep({ nodes, startNode, default: isDefault, protocol, startVia, s
   return { step: 'chain', state: 'ok', text: `${what}; ${protocol}`, ...(sources.length > 0 ? { from: sources } : {}) }
 }
 
-function routeStep({ entry, via, rewrite, timeoutMs, retry, retriesAsked }: RoutePlan, count: number, from: From): WhyStep {
+function routeStep(
+  { entry, via, rewrite, timeoutMs, retry, retriesAsked }: RoutePlan,
+  { destination }: Route,
+  count: number,
+  from: From,
+): WhyStep {
   const caught = !entry.endsWith(']')
   const text = caught ? `none of the ${count - 1} routes matches: the default route applies` : `${entry} matches`
   const details = [
     ...(rewrite === undefined ? [] : [`rewrites the path to begin with ${rewrite.to}`]),
     ...(timeoutMs === undefined ? [] : [timeoutMs === 0 ? 'no request timeout' : `request timeout ${timeoutMs} ms`]),
+    ...(destination?.perTryTimeoutMs ? [`each attempt times out after ${destination.perTryTimeoutMs} ms`] : []),
     ...(retry === undefined ? [] : [retryText(retry, retriesAsked)]),
   ]
   return { step: 'route', state: 'ok', text, from: [entry, ...via].flatMap(from), ...(details.length > 0 ? { details } : {}) }

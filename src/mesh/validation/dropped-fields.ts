@@ -65,7 +65,11 @@ export const consequences: { readonly [K in ConfigEntryKind]?: Readonly<Record<s
     redirect: 'calls to this name no longer reach that target',
     failover: 'calls no longer fail over to that target',
   },
-  'service-router': { 'routes.destination.requestHeaders': unedited, 'routes.destination.responseHeaders': unedited },
+  'service-router': {
+    'routes.destination.requestHeaders': unedited,
+    'routes.destination.responseHeaders': unedited,
+    'routes.destination.perTryTimeoutMs': 'a slow attempt can use up the whole RequestTimeout',
+  },
   'service-splitter': { 'splits.requestHeaders': unedited, 'splits.responseHeaders': unedited },
   'jwt-provider': {
     issuer: 'tokens of any issuer are accepted',

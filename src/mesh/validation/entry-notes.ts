@@ -14,7 +14,7 @@ import { meshTlsNotes } from '../config/mesh-tls.ts'
 import { metricsKeys } from '../config/metrics-settings.ts'
 import { quotaText } from '../config/quotas.ts'
 import type { ServiceRouter } from '../config/routing-entry.ts'
-import { shortTimeoutNotes } from './timeout-notes.ts'
+import { perTryTimeoutNotes, shortTimeoutNotes } from './timeout-notes.ts'
 import { numberOf, outageToleranceKey } from '../config/proxy-settings.ts'
 import { reverseKey } from '../peering/peer-way.ts'
 import { formatNotes } from '../telemetry/log-format.ts'
@@ -74,7 +74,12 @@ function notesByKind(entry: ConfigEntry): string[] {
         : entry.kind === 'service-router' || entry.kind === 'http-route'
           ? routerNotes(entry)
           : []
-  return [...notesOfRows(notes), ...shortTimeoutNotes(entry), ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : [])]
+  return [
+    ...notesOfRows(notes),
+    ...shortTimeoutNotes(entry),
+    ...(entry.kind === 'service-router' ? perTryTimeoutNotes(entry) : []),
+    ...(entry.kind === 'proxy-defaults' ? recordingNotes(entry) : []),
+  ]
 }
 
 /** Warns if the default sameness group prefers another member to the local instances, which a failover cannot do. */

@@ -264,7 +264,7 @@ export const retryConditions: ReadonlySet<string> = new Set([
 ])
 
 function destinationProblem(destination: RouteDestination, rewritable: boolean, own: string): string | undefined {
-  const { prefixRewrite = '', peer, serviceSubset } = destination
+  const { prefixRewrite = '', peer, serviceSubset, perTryTimeoutMs = 0 } = destination
   const tenancy = tenancyProblem(destination, own)
   if (tenancy !== undefined) return `Destination: ${tenancy}`
   if (peer && serviceSubset) return 'Destination: Peer cannot be set with ServiceSubset'
@@ -273,6 +273,7 @@ function destinationProblem(destination: RouteDestination, rewritable: boolean, 
   if (!/^[!-~]*$/.test(byteString(prefixRewrite)) || /[?#]/.test(prefixRewrite)) {
     return `PrefixRewrite is not a path: ${JSON.stringify(prefixRewrite)}`
   }
+  if (perTryTimeoutMs < 0) return 'PerTryTimeout cannot be negative; omit it to limit only the whole request'
   return retryProblem(destination)
 }
 

@@ -1,18 +1,24 @@
 /**
- * Warns of timeouts that do not do what their author expects: a bare number, which counts nanoseconds, and a resolver's timeout that a
- * router or splitter overrides.
+ * Warns of timeouts that do not do what their author expects: a bare number, which counts nanoseconds, and a timeout that another one
+ * overrides.
  */
 import { isSameName } from '../names/service-name.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
-import type { Route } from '../config/routing-entry.ts'
+import { defaultRequestTimeoutMs, plannedTimeout, type Route, type ServiceRouter } from '../config/routing-entry.ts'
 
 interface Timeouts {
   connectTimeoutMs?: number | undefined
   requestTimeoutMs?: number | undefined
   idleTimeoutMs?: number | undefined
+  perTryTimeoutMs?: number | undefined
 }
 
-const names = { connectTimeoutMs: 'ConnectTimeout', requestTimeoutMs: 'RequestTimeout', idleTimeoutMs: 'IdleTimeout' } as const
+const names = {
+  connectTimeoutMs: 'ConnectTimeout',
+  requestTimeoutMs: 'RequestTimeout',
+  idleTimeoutMs: 'IdleTimeout',
+  perTryTimeoutMs: 'PerTryTimeout',
+} as const
 
 /** One note for each kind of timeout that is under 1 ms somewhere in the entry. */
 export function shortTimeoutNotes(entry: ConfigEntry): string[] {
@@ -22,6 +28,19 @@ export function shortTimeoutNotes(entry: ConfigEntry): string[] {
       ? [`${names[key]} is under 1 ms: a number means nanoseconds, so write a string with a unit, such as "3s"`]
       : [],
   )
+}
+
+/** Warns of the first route whose request times out before its first attempt can. */
+export function perTryTimeoutNotes({ routes = [] }: ServiceRouter): string[] {
+  const index = routes.findIndex(({ destination: { perTryTimeoutMs = 0, requestTimeoutMs } = {} }) => {
+    const limitMs = plannedTimeout(requestTimeoutMs) ?? defaultRequestTimeoutMs
+    return limitMs > 0 && perTryTimeoutMs >= limitMs
+  })
+  if (index < 0) return []
+  return [
+    `PerTryTimeout of Routes[${index}] changes nothing, because it is not shorter than RequestTimeout, which limits all attempts ` +
+      `together and is ${defaultRequestTimeoutMs / 1000}s by default: raise RequestTimeout`,
+  ]
 }
 
 /** The timeouts of a resolver, or of each route of a router or an http-route. */

@@ -76,12 +76,13 @@ class ChainPicture {
         nextNode,
       },
     ] of (routes ?? []).entries()) {
-      const { prefixRewrite, numRetries, requestTimeoutMs } = destination
+      const { prefixRewrite, numRetries, requestTimeoutMs, perTryTimeoutMs } = destination
       const notes = [
         `To ${this.#nameOf(nextNode)}`,
         prefixRewrite && `as ${prefixRewrite}`,
         numRetries && counted(numRetries, 'retry', 'retries'),
         requestTimeoutMs && `timeout ${duration(requestTimeoutMs)}`,
+        perTryTimeoutMs && `${duration(perTryTimeoutMs)} for each attempt`,
       ]
       const content = (
         <>

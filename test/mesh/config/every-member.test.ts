@@ -39,7 +39,7 @@ const served: Record<ConfigEntryKind, string> = {
     ${under('loadBalancer.hashPolicies', `field fieldValue sourceIp terminal ${under('cookieConfig', 'session ttlMs path')}`)}`,
   'service-router': `${under('routes.match.http', `${httpMatch} caseInsensitive ${under('queryParam', 'name present exact regex')}`)}
     ${under('routes.destination', `service serviceSubset peer partition prefixRewrite requestTimeoutMs idleTimeoutMs ${headerEdits}`)}
-    ${under('routes.destination', retries)}`,
+    ${under('routes.destination', `${retries} perTryTimeoutMs`)}`,
   'service-splitter': under('splits', `weight service serviceSubset peer partition ${headerEdits}`),
   'jwt-provider': `issuer audiences clockSkewSeconds forwarding.headerName forwarding.padForwardPayloadHeader ${under('jsonWebKeySet.local', 'jwks filename')}
     ${under('jsonWebKeySet.remote', 'uri requestTimeoutMs cacheDurationMs fetchAsynchronously useSni retryPolicy jwksCluster')}

@@ -1,6 +1,7 @@
 // The notes for timeouts that are nanoseconds, or that a router or splitter replaces.
 import t from 'tap'
 import { entryNotes } from '../../../src/mesh/validation/entry-notes.ts'
+import { checkConfigEntry } from '../../../src/mesh/validation/config-entry-check.ts'
 import { resolverTimeoutNotes } from '../../../src/mesh/validation/timeout-notes.ts'
 import { entryOf } from '../../support/chain-entries.ts'
 
@@ -16,6 +17,18 @@ t.test('a timeout under 1 ms has a note', async t => {
   const Rules = [{ Filters: { TimeoutFilter: { RequestTimeout: 3000 } } }]
   t.same(noted(entryOf({ Kind: 'http-route', Name: 'a', Rules })), ['RequestTimeout'])
   t.same(noted(resolver({ RequestTimeout: '1ms', ConnectTimeout: 0 })), [])
+})
+
+t.test('a PerTryTimeout that the request timeout precedes has a note', async t => {
+  const notes = (Destination: object) => entryNotes(router({}, { Destination }))
+  t.match(notes({ PerTryTimeout: '20s' }), [/^PerTryTimeout of Routes\[1\] changes nothing/], 'the default timeout is shorter')
+  t.match(notes({ PerTryTimeout: '2s', RequestTimeout: '2s' }), [/raise RequestTimeout$/], 'both are equal')
+  t.same(notes({ PerTryTimeout: '2s' }), [], 'it is shorter than the default timeout')
+  t.same(notes({ PerTryTimeout: '20s', RequestTimeout: '-1s' }), [], 'the request has no timeout')
+})
+
+t.test('a negative PerTryTimeout is refused', async t => {
+  t.match(checkConfigEntry(router({ Destination: { PerTryTimeout: '-1s' } })), /PerTryTimeout cannot be negative/)
 })
 
 t.test("a resolver's RequestTimeout beside a router or splitter has a note, whichever is written last", async t => {

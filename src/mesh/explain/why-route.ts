@@ -67,10 +67,12 @@ export function explainRoute(
   for (const [i, split] of splits.entries()) {
     const heirs = split?.heirs && !serves(choose(split)) && !isDenial(choose(split).plan) ? split.heirs.map(choose) : []
     const serving = heirs.filter(each => serves(each) && !isDenial(each.plan)).map(each => each.name)
+    const details = heirs.filter(each => isDenial(each.plan)).map(each => `skips ${each.name} (${denialOf(each.plan)})`)
+    const skipped = details.length > 0 && { details }
     if (split !== undefined && taken.next.kind === 'split' && serving.length > 0) {
       const step = splitStep(split, share(taken.next, i), undefined, from)
       const text = `${step.text}, but ${choose(split).name} is unavailable, so they go to ${serving.join(', ')}`
-      steps.push({ ...step, state: 'warning', code: 'failed-over', text })
+      steps.push({ ...step, state: 'warning', code: 'failed-over', text, ...skipped })
       continue
     }
     const resolver = split?.resolver ?? (taken.next as ResolverPlan)
@@ -78,7 +80,8 @@ export function explainRoute(
     // Two splits may end at the same service but change requests differently.
     const chosen = targets.some(({ name: other }) => other === made.name) ? { ...made, name: `${made.name} #${i}` } : made
     const target = splits.length > 1 ? chosen.name : undefined
-    if (split !== undefined && taken.next.kind === 'split') steps.push(splitStep(split, share(taken.next, i), target, from))
+    if (split !== undefined && taken.next.kind === 'split')
+      steps.push({ ...splitStep(split, share(taken.next, i), target, from), ...skipped })
     steps.push({ ...resolverStep(resolver, chosen, from), ...(target === undefined ? {} : { target }) })
     targets.push(chosen)
   }
@@ -150,7 +153,7 @@ function splitStep({ entry, via }: SplitPlan, percent: number, target: string | 
 }
 
 interface Chosen extends ReachedTarget {
-  order: { name: string; usable: boolean; isRefused: boolean }[]
+  order: { name: string; usable: boolean; denial: string | undefined }[]
   current: number
 }
 
@@ -167,18 +170,23 @@ function chooseTarget(
   const order = targets.map((id, i) => ({
     name: targetName(resource.chain, id),
     usable: usable[i]!,
-    isRefused: plans[i]?.problem?.code === 'not-imported',
+    denial: denialOf(plans[i]),
   }))
   // In an incomplete chain, resolvers may have no targets.
   return { name: order[current]?.name ?? name, plan: plans[current], request, order, current }
 }
 
+/** Says why the target would deny the caller, if that is known. */
+function denialOf(plan: UpstreamPlan | undefined): string | undefined {
+  return plan?.problem?.code === 'not-imported' ? 'not imported for this caller' : plan?.resource.shareEndParts?.cause
+}
+
 function resolverStep({ entry, name }: ResolverPlan, { name: target, order, current, plan }: Chosen, from: From): WhyStep {
   const sources = entry === '' ? {} : { from: from(entry) }
-  const list = order.map(
-    ({ name: each, usable, isRefused }, i) =>
-      `${i === current ? 'uses' : 'alternative:'} ${each}${usable ? '' : isRefused ? ' (not imported for this caller)' : ' (unavailable)'}`,
-  )
+  const list = order.map(({ name: each, usable, denial }, i) => {
+    const role = i === current ? 'uses' : denial && !usable ? 'skips' : 'alternative:'
+    return `${role} ${each}${denial ? ` (${denial})` : usable ? '' : ' (unavailable)'}`
+  })
   const back = `after a failover, a proxy returns to a preferred target once that has been healthy for ${failoverLimits.failBackMs / 1000} s`
   const details = order.length > 1 ? { details: [...list, back] } : {}
   const text = current === 0 ? `${name} resolves to ${target}` : `${name} has failed over to ${target}`

@@ -115,7 +115,7 @@ export function isRefusal(problem: UpstreamProblem | undefined): problem is Upst
   return problem !== undefined && (problem.code === 'not-imported' || problem.code === 'share-ended')
 }
 
-/** Like `isRefusal`, but also true if the peer has reported that the caller's share has ended, and would deny its calls. */
+/** Like `isRefusal`, but also true if the peer has reported that the caller has no share, and would deny its calls. */
 export function isDenial(upstream: UpstreamPlan | undefined): boolean {
   return upstream !== undefined && (isRefusal(upstream.problem) || upstream.resource.shareEnd !== undefined)
 }

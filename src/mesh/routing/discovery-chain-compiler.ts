@@ -11,6 +11,7 @@ import type { ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
 import {
   defaultConnectTimeoutMs,
   targetId,
+  targetIdsOf,
   type ChainNode,
   type ChainOverrides,
   type ChainTarget,
@@ -541,10 +542,7 @@ function nextOf({ routes = [], splits = [] }: ChainNode): string[] {
 
 /** The targets that the nodes of a chain lead to. */
 function targetsOf(chain: DiscoveryChain): string[] {
-  const ids = Object.values(chain.nodes).flatMap(({ resolver }) =>
-    resolver ? [resolver.target, ...(resolver.failover?.targets ?? [])] : [],
-  )
-  return [...new Set(ids)]
+  return [...new Set(Object.values(chain.nodes).flatMap(targetIdsOf))]
 }
 
 function isHashing(balancer: LoadBalancer | undefined): boolean {

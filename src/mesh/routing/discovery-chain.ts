@@ -4,6 +4,7 @@
  * the path to a node, so that `why` can name them.
  */
 import * as z from 'zod'
+import { isSameJson } from '../../lib/collections/same-json.ts'
 import { duration, withMeta } from '../../lib/shape.ts'
 import { LoadBalancer } from '../config/entry-members.ts'
 import { ResolverSubset, Route, Split } from '../config/routing-entry.ts'
@@ -116,4 +117,26 @@ export function targetId({
   if (peer !== '') return `${service}.default.${partition}.external.${peer}`
   const name = `${service}.default.${partition}.${datacenter ?? ''}`
   return serviceSubset === '' ? name : `${serviceSubset}.${name}`
+}
+
+/** The targets of a resolver node, the preferred one first. Other nodes have none. */
+export function targetIdsOf({ resolver }: ChainNode): string[] {
+  return resolver ? [resolver.target, ...(resolver.failover?.targets ?? [])] : []
+}
+
+/**
+ * Replaces the targets of each resolver by those that `edit` returns, which must be in `targets`. Returns the same object if nothing
+ * changes.
+ */
+export function withTargetIds(chain: DiscoveryChain, edit: (ids: string[]) => string[], targets = chain.targets): DiscoveryChain {
+  const edited = Object.entries(chain.nodes).flatMap(([key, node]) => {
+    const before = targetIdsOf(node)
+    const after = edit(before)
+    if (isSameJson(before, after)) return []
+    return [[key, { ...node, resolver: { ...node.resolver!, target: after[0]!, failover: { targets: after.slice(1) } } }] as const]
+  })
+  if (edited.length === 0) return chain
+  const nodes = { ...chain.nodes, ...Object.fromEntries(edited) }
+  const used = Object.values(nodes).flatMap(targetIdsOf)
+  return { ...chain, nodes, targets: Object.fromEntries(used.map(id => [id, targets[id]!])) }
 }

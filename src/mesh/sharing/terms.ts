@@ -95,6 +95,16 @@ export function shareOf(terms: KnownTerms | undefined, service: string, caller: 
   return all.find(each => each.caller === caller) ?? all.find(each => each.caller === '*')
 }
 
+/**
+ * True if the terms prove that the peer denies all calls of the caller to the service. A peer's default policy never admits other clusters,
+ * and the terms include audit mode and routes, so only a grant can admit a caller. Missing or partial terms prove nothing.
+ */
+export function lacksShare(terms: KnownTerms | undefined, service: string, caller: string): boolean {
+  if (terms === undefined || terms.isPartial) return false
+  const covers = (grant: Grant) => (grant.caller === '*' ? !grant.exceptExpired?.includes(caller) : isSameName(grant.caller, caller))
+  return !terms.grants.some(each => covers(each) && isSameName(each.service, service))
+}
+
 /** Returns the protocol that the terms state for a service, or `tcp` if they do not name the service. */
 export function protocolIn(terms: KnownTerms | undefined, service: string): string {
   return [...(terms?.grants ?? []), ...(terms?.ended ?? [])].find(each => isSameName(each.service, service))?.protocol ?? 'tcp'

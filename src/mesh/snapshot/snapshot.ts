@@ -269,8 +269,8 @@ export const UpstreamResource = z.object({
    */
   refusedCaller: z.string().optional(),
   /**
-   * Text that says why the peer no longer shares the service with this caller. It only explains failures, because the peer's report may be
-   * stale. If `spiffeIds` is empty, the export has ended too.
+   * Text that says why the peer does not share the service with this caller. The peer's report may be stale, so the target can still be
+   * dialled, unless `spiffeIds` is empty: then the export has ended too, or a resolver skips the target.
    */
   shareEnd: z.string().optional(),
   /** The two parts of `shareEnd`, which `why` shows separately. */

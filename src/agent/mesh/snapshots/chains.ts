@@ -17,7 +17,7 @@ import { redirectToPartition } from '../../../mesh/routing/exported.ts'
 import { exportedChain } from '../../state/catalog/partition-exports.ts'
 import { closedTarget, exportedTarget, resolvedTarget } from './partition-targets.ts'
 import { clusterOf } from './place.ts'
-import { skipEndedTargets } from './ended-targets.ts'
+import { skipDenyingTargets } from './denying-targets.ts'
 
 export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream } = dialled
@@ -109,14 +109,15 @@ function addTargets(
     const resource = targetOf(target, chain, node, dialled, builder, context)
     if (resource !== undefined) resources.set(target.id, resource)
   }
-  skipEndedTargets(chain, resources, builder)
+  const served = skipDenyingTargets(chain, resources, dialled.proxy, builder, context)
   const targets: Record<string, string> = {}
   for (const [id, resource] of resources) {
+    if (!Object.hasOwn(served.targets, id)) continue
     const name = names.target(dialledName, id)
     targets[id] = name
     builder.add('upstream', name, { ...resource, protocol })
   }
-  builder.add('chain', dialledName, resourceOf(chain, { protocol, ...at, chain, targets }))
+  builder.add('chain', dialledName, resourceOf(served, { protocol, ...at, chain: served, targets }))
 }
 
 /** Returns the `protocol` in the upstream's Config; empty if it sets none. */

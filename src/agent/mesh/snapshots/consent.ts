@@ -4,8 +4,8 @@
  */
 import { importsOfCaller, mayImport } from '../../../mesh/authorization/imports.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
-import { endAdvice, endedShareOf, endText } from '../../../mesh/sharing/terms.ts'
-import type { Self } from '../../../mesh/snapshot/snapshot.ts'
+import { endAdvice, endedShareOf, endText, lacksShare } from '../../../mesh/sharing/terms.ts'
+import type { Self, UpstreamResource } from '../../../mesh/snapshot/snapshot.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
 import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
@@ -37,6 +37,17 @@ export function endedShare(
   const peering = builder.read(tables.peering(peer))
   const ended = peering && !hasEnded(peering) ? endedShareOf(peering.terms, service, callerOf(proxy)) : undefined
   return ended && { protocol: ended.protocol, ...shareEndOf(endText(ended, peer), endAdvice(ended, peer)) }
+}
+
+/** Returns an error text if the target is a peer's service, and that peer's terms show that the caller has no share of it. */
+export function missingShare(
+  proxy: NodeService,
+  { service, peer }: Pick<UpstreamResource, 'service' | 'peer'>,
+  builder: SnapshotBuilder,
+  { tables }: SnapshotContext,
+): ShareEnd | undefined {
+  if (peer === '' || !lacksShare(builder.read(tables.peering(peer))?.terms, service, callerOf(proxy))) return undefined
+  return shareEndOf(`${peer} lists no share for this caller`, `ask the operator of ${peer} to share it`)
 }
 
 type ShareEnd = ReturnType<typeof shareEndOf>

@@ -10,6 +10,7 @@ import { internalSni } from '../../../mesh/names/sni.ts'
 import { names } from '../../../mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../../mesh/names/spiffe.ts'
 import { lanEndpoints } from '../../state/catalog/endpoints.ts'
+import { missingShare } from './consent.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 import { trafficOf } from './traffic.ts'
 import { listenOf, peerTarget, type Dialled } from './upstreams.ts'
@@ -32,7 +33,7 @@ export function addQueried(dialled: Dialled, builder: SnapshotBuilder, context: 
 }
 
 /**
- * Returns the first target in which the query finds instances. A peer's service that the caller may not import, or whose share has ended,
+ * Returns the first target in which the query finds instances. A peer's service that the caller may not import, or has no share of,
  * is returned only if nothing else is found, so that the app learns why its calls fail.
  */
 function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): Target | undefined {
@@ -55,7 +56,7 @@ function bestTarget(query: PreparedQuery, dialled: Dialled, builder: SnapshotBui
       const isFound = chosenBy(query, builder.read(tables.instances(service, peer))).length > 0
       const target = isFound ? peerTarget(service, peer, dialled, builder, context) : undefined
       if (!target?.spiffeIds.length) refused ??= target
-      else if (target.shareEnd !== undefined) ended ??= target
+      else if (target.shareEnd !== undefined || missingShare(dialled.proxy, target, builder, context)) ended ??= target
       else return target
       continue
     }

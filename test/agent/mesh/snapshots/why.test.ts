@@ -189,6 +189,14 @@ t.test('what a peer may not say of itself', async t => {
   t.match(why('web', 'api@east'), { verdict: 'unreachable', code: 'no-gateway', next: /mesh gateway/ })
 })
 
+t.test("a route's step states its PerTryTimeout", async t => {
+  await world.meshService('web', upstreams('api'))
+  await world.entry({ kind: 'service-defaults', name: 'api', protocol: 'http' })
+  const routes = [{ match: { http: { pathPrefix: '/a' } } }, { destination: { perTryTimeoutMs: 250 } }]
+  await world.entry({ kind: 'service-router', name: 'api', routes })
+  t.same(why('web', 'api').steps.find(({ step }) => step === 'route')?.details, ['each attempt times out after 250 ms'])
+})
+
 t.test('names that lead nowhere', async t => {
   await world.meshService('web', upstreams('api', 'loop', 'far'))
   await world.entry({ kind: 'service-resolver', name: 'loop', redirect: { service: 'loop2' } })

@@ -94,6 +94,7 @@ const rows = {
   'import-unshared': { section: 'peer' },
   'import-expiring': { section: 'peer' },
   'entry-dormant': { section: 'traffic' },
+  'failover-omitted': { section: 'traffic' },
   'peer-unknown': { section: 'traffic' },
   'access-orphaned': { section: 'shares' },
   'member-mismatch': { section: 'shares' },

@@ -43,6 +43,7 @@ export function explainRoute(
   }
   const { chain } = compiled
   const steps = [chainStep(chain, from)]
+  if (compiled.omittedGroup) steps[0]!.details = [`no failover to sameness-group/${compiled.omittedGroup}, which makes the chain too long`]
   const plan = chains.get(name)
   if (plan === undefined) {
     const only = targetNames(chain)[0] ?? name

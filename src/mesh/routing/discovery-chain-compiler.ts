@@ -56,19 +56,46 @@ export interface ChainRequest {
   localCaller?: { region?: string | undefined } | undefined
 }
 
-export type CompiledChain = { ok: true; chain: DiscoveryChain } | { ok: false; problem: string; reason?: ErrorReason }
+interface ChainProblem {
+  ok: false
+  problem: string
+  reason?: ErrorReason
+}
+
+/** `omittedGroup` names the default sameness group if the chain lacks its failover, because that would make the chain too long. */
+export type CompiledChain = { ok: true; chain: DiscoveryChain; omittedGroup?: string } | ChainProblem
+
+/** `length` is that of the chain which local callers get. `chain` and `ownLength` lack the failover to the default sameness group. */
+export type MeasuredChain = { ok: true; chain: DiscoveryChain; length: number; ownLength: number } | ChainProblem
 
 export const chainLimits = {
   maxNodes: 2048,
   maxSplits: 1024,
   maxDepth: 64,
-  /** Maximum length of a chain as JSON. A proxy accepts lines of limited length from its agent, and a line contains more than the chain. */
+  /** Maximum length of a chain that a write may produce. */
   maxLength: 2 * 1024 * 1024,
+  /**
+   * Maximum length of a chain that is served. The margin covers a caller's region and overrides, and the chains that earlier releases have
+   * accepted. A proxy accepts lines of 4 MiB from its agent, and a line is up to half as long again as its chain.
+   */
+  maxServedLength: 2_700_000,
 } as const
 
 export function compileChain(request: ChainRequest, entries: ChainEntries): CompiledChain {
+  return orProblem(() => new ChainCompiler(request, entries).compile())
+}
+
+/** Stands for the cluster's trust domain, which has the same length. */
+const sampleTrustDomain = '00000000-0000-0000-0000-000000000000.consul'
+
+/** Validates a chain except for its length, and measures it. The cost does not grow with the default sameness group. */
+export function measureChain(request: Pick<ChainRequest, 'service' | 'datacenter' | 'overrides'>, entries: ChainEntries): MeasuredChain {
+  return orProblem(() => new ChainCompiler({ ...request, trustDomain: sampleTrustDomain, localCaller: {} }, entries).measure())
+}
+
+function orProblem<T>(compile: () => T): T | ChainProblem {
   try {
-    return { ok: true, chain: new ChainCompiler(request, entries).compile() }
+    return compile()
   } catch (error) {
     if (error instanceof InvalidChain) return { ok: false, problem: error.message, ...(error.reason && { reason: error.reason }) }
     throw error
@@ -109,6 +136,8 @@ class ChainCompiler {
   #depth = 0
   /** The resolvers whose redirect to a sameness group is being compiled. The group's local member is not redirected again. */
   readonly #redirectingToGroup = new Set<ServiceResolver>()
+  /** The nodes that fail over to the default sameness group, because their local service has no resolver entry. */
+  readonly #withoutEntry = new Map<ChainNode, Target>()
 
   constructor(request: ChainRequest, entries: ChainEntries) {
     this.#request = request
@@ -116,7 +145,46 @@ class ChainCompiler {
     this.#partition = entries.partition ?? defaultPartition
   }
 
-  compile(): DiscoveryChain {
+  compile(): CompiledChain {
+    const { chain, length, ownLength } = this.measure()
+    if (ownLength > chainLimits.maxServedLength) throw this.#tooLarge(`${chainLimits.maxLength} characters`)
+    if (length === ownLength) return { ok: true, chain }
+    const samenessGroup = this.#entries.defaultGroup!()!.name
+    // Writes are refused before this happens, but an earlier release may have stored such entries. Local calls must go on.
+    if (length > chainLimits.maxServedLength) return { ok: true, chain, omittedGroup: samenessGroup }
+    for (const [node, target] of this.#withoutEntry) this.#failOver(node, target, { samenessGroup })
+    const { default: _, ...rest } = chain
+    return { ok: true, chain: { ...rest, targets: this.#targetsOf(chain) } }
+  }
+
+  measure(): Extract<MeasuredChain, { ok: true }> {
+    const chain = this.#ownChain()
+    // A snapshot repeats the chain's name for each target.
+    const ownLength = JSON.stringify(chain).length + Object.keys(chain.targets).length * chain.serviceName.length
+    return { ok: true, chain, ownLength, length: ownLength + this.#defaultFailoverLength() }
+  }
+
+  /** Returns the length that the default sameness group adds to the chain, without compiling each member. */
+  #defaultFailoverLength(): number {
+    const group = this.#withoutEntry.size > 0 ? this.#entries.defaultGroup?.() : undefined
+    let length = 0
+    for (const members of group ? otherMembersByLength(group, this.#partition) : []) {
+      for (const target of this.#withoutEntry.values()) {
+        const sample = this.#target(applyRedirect(target, members[0]!), undefined)
+        // The ID is also the target's key, and an item of the failover.
+        length += members.length * (JSON.stringify([sample, sample.id, sample.id]).length + this.#request.service.length)
+      }
+    }
+    return length
+  }
+
+  #targetsOf({ nodes }: Pick<DiscoveryChain, 'nodes'>): DiscoveryChain['targets'] {
+    const ids = new Set(Object.values(nodes).flatMap(targetIdsOf))
+    return Object.fromEntries([...ids].sort().map(id => [id, this.#targets.get(id)!]))
+  }
+
+  /** Compiles the chain without the failover to the default sameness group. */
+  #ownChain(): DiscoveryChain {
     const { service, datacenter } = this.#request
     const start = this.#router() ?? this.#splitterOrResolver(this.#destination({}, service))
     this.#refuseCycles(start.node)
@@ -135,16 +203,11 @@ class ChainCompiler {
       nodes: Object.fromEntries([...reached].sort().map(key => [key, this.#nodes.get(key)!])),
       targets: {},
     }
-    chain.targets = Object.fromEntries(
-      targetsOf(chain)
-        .sort()
-        .map(id => [id, this.#targets.get(id)!]),
-    )
+    chain.targets = this.#targetsOf(chain)
     if (this.#isCustomized) chain.customizationHash = customizationHash(this.#customized)
     const { meta } = this.#entries.serviceDefaults(service) ?? {}
     if (meta && Object.keys(meta).length > 0) chain.serviceMeta = meta
     if (this.#isDefault(start.node)) chain.default = true
-    else if (JSON.stringify(chain).length > chainLimits.maxLength) throw this.#tooLarge(`${chainLimits.maxLength} characters`)
     return chain
   }
 
@@ -380,21 +443,18 @@ class ChainCompiler {
     if (entry?.loadBalancer) node.loadBalancer = entry.loadBalancer
     if (failover) return node
     this.#add(node)
-    const section = entry ? failoverSection(entry, serviceSubset) : this.#defaultFailover(made)
-    if (section === undefined) return node
-    const targets = section.samenessGroup
-      ? memberTargets(target, section.service, this.#members(section.samenessGroup)).filter(each => targetId(each) !== made.id)
-      : failoverTargets(target, section)
-    this.#addFailover(node, this.#ordered(targets, section.policy))
-    if (targets.length > 0) delete node.resolver!.default
+    const section = entry && failoverSection(entry, serviceSubset)
+    if (section) this.#failOver(node, target, section)
+    else if (!entry && this.#request.localCaller && !this.#isForeign(made) && !made.external) this.#withoutEntry.set(node, target)
     return node
   }
 
-  /** Returns the failover of a local service that has no resolver entry. */
-  #defaultFailover(target: ChainTarget): ResolverFailover | undefined {
-    if (!this.#request.localCaller || this.#isForeign(target) || target.external) return undefined
-    const group = this.#entries.defaultGroup?.()
-    return group && { samenessGroup: group.name }
+  #failOver(node: ChainNode, target: Target, section: ResolverFailover): void {
+    const targets = section.samenessGroup
+      ? memberTargets(target, section.service, this.#members(section.samenessGroup)).filter(each => targetId(each) !== targetId(target))
+      : failoverTargets(target, section)
+    this.#addFailover(node, this.#ordered(targets, section.policy))
+    if (targets.length > 0) delete node.resolver!.default
   }
 
   #target(target: Target, entry: ServiceResolver | undefined): ChainTarget {
@@ -540,9 +600,15 @@ function nextOf({ routes = [], splits = [] }: ChainNode): string[] {
   return [...routes, ...splits].map(each => each.nextNode)
 }
 
-/** The targets that the nodes of a chain lead to. */
-function targetsOf(chain: DiscoveryChain): string[] {
-  return [...new Set(Object.values(chain.nodes).flatMap(targetIdsOf))]
+const membersByLength = new WeakMap<SamenessGroup, GroupMember[][]>()
+
+/** Groups the members other than the own partition, so that those of one list have targets of equal length. */
+function otherMembersByLength(group: SamenessGroup, own: string): GroupMember[][] {
+  if (!membersByLength.has(group)) {
+    const others = membersOfGroup(group, own).filter(({ peer, partition }) => peer || partition)
+    membersByLength.set(group, [...Map.groupBy(others, ({ peer = '', partition = '' }) => `${peer.length} ${partition.length}`).values()])
+  }
+  return membersByLength.get(group)!
 }
 
 function isHashing(balancer: LoadBalancer | undefined): boolean {

@@ -4,7 +4,7 @@
  * partition uses the chain of that partition.
  */
 import { isManaged } from '../../../mesh/catalog/single-host.ts'
-import type { ChainNode, ChainTarget, DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
+import { withTargetIds, type ChainNode, type ChainTarget, type DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
 import { names, type ChainResource, type UpstreamResource } from '../../../mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../../mesh/names/spiffe.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
@@ -109,7 +109,7 @@ function addTargets(
     const resource = targetOf(target, chain, node, dialled, builder, context)
     if (resource !== undefined) resources.set(target.id, resource)
   }
-  const served = skipDenyingTargets(chain, resources, dialled.proxy, builder, context)
+  const served = skipDenyingTargets(withoutAbsentTargets(chain, resources), resources, dialled.proxy, builder, context)
   const targets: Record<string, string> = {}
   for (const [id, resource] of resources) {
     if (!Object.hasOwn(served.targets, id)) continue
@@ -118,6 +118,17 @@ function addTargets(
     builder.add('upstream', name, { ...resource, protocol })
   }
   builder.add('chain', dialledName, resourceOf(served, { protocol, ...at, chain: served, targets }))
+}
+
+/** A resolver with at most this many targets keeps them all, so that `why` can list those that are unavailable. */
+const maxAbsentTargets = 32
+
+/**
+ * Removes the failover targets that the proxy cannot reach from long lists. Otherwise each upstream would repeat all members of a large
+ * sameness group, even those that export nothing, and the whole snapshot could exceed its limit.
+ */
+function withoutAbsentTargets(chain: DiscoveryChain, resources: ReadonlyMap<string, unknown>): DiscoveryChain {
+  return withTargetIds(chain, ids => (ids.length > maxAbsentTargets ? ids.filter((id, i) => i === 0 || resources.has(id)) : ids))
 }
 
 /** Returns the `protocol` in the upstream's Config; empty if it sets none. */

@@ -27,6 +27,7 @@ import { guestProblems } from './guest-problems.ts'
 import { downImports, importProblems } from './import-problems.ts'
 import { type LeftNode, leftSidecarProblems } from './left-sidecars.ts'
 import { limitProblems } from './limit-problems.ts'
+import { longChainProblems } from './long-chains.ts'
 import { memberProblems } from './member-problems.ts'
 import { namesProblem } from './names-problems.ts'
 import { hookProblems } from './notified-problems.ts'
@@ -113,6 +114,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
       : []),
     ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
     ...(isOperator ? [...missingBackup(facts), ...hookProblems(scene, facts.hasPoster)] : []),
+    ...longChainProblems(scene, by),
     ...earlyTokenProblems(facts.earlyTokens, by),
     ...facts.brokenNames.flatMap(({ node, faults }) =>
       seesPartners && by.allows('node', 'read', node) ? faults.map(each => namesProblem(node, each)) : [],

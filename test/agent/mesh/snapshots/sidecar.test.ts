@@ -331,6 +331,18 @@ t.test('a prepared query with a sameness group leads to the first member with in
   t.equal(found().endpoints, '', 'the local instance is no last resort, because it is not a member')
 })
 
+t.test('the chain of a large group has only the members that export the service', async t => {
+  await world.meshService('web', {
+    upstreams: [{ destinationType: 'service', destinationName: 'api', localBindPort: 9193, meshGateway: {} }],
+  })
+  await world.peer('east', east)
+  await world.importedProxies('east', 'api', [{ wan: '198.51.100.7' }])
+  const members = [...Array.from({ length: 100 }, (_, i) => ({ peer: `p${i}` })), { peer: 'east' }]
+  await world.entry({ kind: 'sameness-group', name: 'g', defaultForFailover: true, members })
+  const { targets } = valuesOf(resources(), 'chain')['api']!.chain
+  t.same(Object.keys(targets), ['api.default.default.dc1', 'api.default.default.external.east'])
+})
+
 t.test('a peer that names nothing to verify is not dialled', async t => {
   await world.meshService('web', { upstreams: [peered] })
   await world.peer('east', east)

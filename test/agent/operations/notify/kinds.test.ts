@@ -81,6 +81,7 @@ const table = `
   import-unshared      server  state   posted
   import-expiring      server  state   posted
   entry-dormant        server  state   posted
+  failover-omitted     server  state   posted
   peer-unknown         server  state   posted
   access-orphaned      server  state   posted
   member-mismatch      server  state   posted

@@ -6,7 +6,9 @@ import { MeshError } from '../../../../lib/errors.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
 import { NameIndex } from '../../../../mesh/names/name-index.ts'
 import {
+  chainLimits,
   compileChain,
+  measureChain,
   type ChainEntries,
   type ChainRequest,
   type CompiledChain,
@@ -18,6 +20,7 @@ import type { Tables } from '../tables/tables.ts'
 import type { Reading } from '../tables/topics.ts'
 import { isOwnTarget } from '../../../../mesh/routing/exported.ts'
 import { asWritten, groupsNamedBy } from '../../../../mesh/sharing/group-expansion.ts'
+import { demandLength } from './chain-lengths.ts'
 
 export type ChainTables = Pick<Tables, 'configEntry' | 'defaultGroup' | 'indexOf' | 'partitionName' | 'peering'>
 type ListTables = Pick<Tables, 'configEntries'>
@@ -49,7 +52,11 @@ class TableEntries implements ChainEntries {
   serviceDefaults = (service: string) => this.#get('service-defaults', service)
   proxyDefaults = () => this.#get('proxy-defaults', 'global')
   samenessGroup = (name: string) => this.#get('sameness-group', name)
-  defaultGroup = () => this.#read(this.#tables.defaultGroup())
+  defaultGroup = () => {
+    const stored = this.#read(this.#tables.defaultGroup())
+    const groups = [stored && this.samenessGroup(stored.name), ...this.#changes.map(({ entry }) => entry)]
+    return groups.filter(each => each?.kind === 'sameness-group').find(each => each.defaultForFailover)
+  }
   regionOfPeer = (peer: string) => this.#read(this.#tables.peering(peer))?.remote.locality?.region
 
   #get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
@@ -146,13 +153,49 @@ export function concernsChains(kind: ConfigEntryKind): boolean {
 export function demandValidChains(tables: Tables, datacenter: string, change: Change, together: readonly Change[] = []): void {
   const exported = exportedNames(tables, change)
   const entries = new TableEntries(tables, [change, ...together])
+  const stored = new TableEntries(tables)
+  const changed = `${change.kind}/${change.name}`
   for (const service of concerned(tables, change, exported)) {
-    const compiled = compileChain({ service, datacenter, trustDomain: '' }, entries)
+    const request = { service, datacenter }
+    const compiled = measureChain(request, entries)
     if (!compiled.ok) throw new MeshError('invalid', compiled.problem, { reason: compiled.reason })
     const crossing = exported.has(nameKey(service)) ? crossingOf(compiled.chain) : undefined
     if (crossing !== undefined)
       throw new MeshError('invalid', `peer exported service ${JSON.stringify(service)} contains cross-${crossing}`)
+    demandLength(compiled, () => measureChain(request, stored), changed, entries)
+    if (entries.splitter(service) && entries.resolver(service)) demandValidForTcp(request, stored, entries)
   }
+  // A service without a chain of its own has only one list of members, which always fits.
+  const isDefaultGroup = change.entry?.kind === 'sameness-group' && change.entry.defaultForFailover
+  for (const service of isDefaultGroup ? chainNames(tables).value : []) {
+    const compiled = measureChain({ service, datacenter }, entries)
+    if (compiled.ok) demandLength(compiled, () => measureChain({ service, datacenter }, stored), changed, entries)
+  }
+}
+
+/** An upstream with the protocol `tcp` skips the splitter, and so may reach a resolver that no split leads to. */
+function demandValidForTcp(named: Pick<ChainRequest, 'service' | 'datacenter'>, before: ChainEntries, after: ChainEntries): void {
+  const request = { ...named, overrides: { overrideMeshGateway: {}, overrideProtocol: 'tcp' } }
+  const compiled = measureChain(request, after)
+  if (compiled.ok || !measureChain(request, before).ok) return
+  const advice = `correct or delete service-resolver/${named.service}, which applies to upstreams with the protocol tcp`
+  throw new MeshError('invalid', `${compiled.problem}; ${advice}`)
+}
+
+const withoutDefaultFailover = new WeakMap<Tables, { index: number; names: string[] }>()
+
+/** Returns the names whose callers get no failover to the default sameness group, because it would make their chains too long. */
+export function namesWithoutDefaultFailover(tables: Tables, datacenter: string): string[] {
+  const { index } = tables.configEntries()
+  const known = withoutDefaultFailover.get(tables)
+  if (known?.index === index) return known.names
+  const entries = new TableEntries(tables)
+  const names = chainNames(tables).value.filter(service => {
+    const measured = measureChain({ service, datacenter }, entries)
+    return measured.ok && measured.length > Math.max(chainLimits.maxServedLength, measured.ownLength)
+  })
+  withoutDefaultFailover.set(tables, { index, names })
+  return names
 }
 
 /** Names that are exported to a peer or to a sameness group, which may gain one, in lower case. */

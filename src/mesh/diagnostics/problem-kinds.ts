@@ -68,6 +68,7 @@ const rows = {
   'target-left': { section: 'traffic', affects: 'pair', seenIn: 'calls' },
   'instance-ejected': { section: 'traffic', affects: 'pair', seenIn: 'calls' },
   'upstream-failover': { section: 'traffic', seenIn: 'calls' },
+  'connections-remain': { section: 'traffic', seenIn: 'reports' },
   'certificate-expiring': { section: 'certificates' },
   'certificate-source': { section: 'certificates' },
   'certificate-staged': { section: 'certificates' },

@@ -1,6 +1,9 @@
-/** Samples the calls that peers have served, whichever name the app dialled, and the targets and instances that calls avoid. */
+/**
+ * Samples the calls that peers have served, whichever name the app dialled, the targets and instances that calls avoid, and the connections
+ * that remain at failover targets.
+ */
 import { names } from '../../mesh/snapshot/snapshot.ts'
-import { reportLimits, type Counts, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
+import { reportLimits, type Counts, type TrafficReport, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 import type { Avoided, ProxyMetrics, ServedTallies } from '../telemetry/metrics.ts'
 import { namesOf, shortened } from './traffic-targets.ts'
 
@@ -54,4 +57,19 @@ export function avoidedBy(upstream: string, all: readonly Avoided[]): Pick<Upstr
       Object.assign(namesOf(names.of(target)), { name: shortened(name), endpoint: endpoint && shortened(endpoint), cause, nextTrialMs }),
     )
   return avoided.length === 0 ? {} : { avoided }
+}
+
+/** Returns the TCP connections that remain at failover targets, the largest numbers first. */
+export function remainingIn({ gauges }: ProxyMetrics): Pick<TrafficReport, 'remaining'> {
+  const remaining = [...gauges.remainingTunnels.values()]
+    .flatMap(read => read())
+    .sort((a, b) => b.count - a.count)
+    .slice(0, reportLimits.upstreams)
+    .map(({ upstream, target, name, count }) => ({
+      upstream: namesOf(upstream),
+      target: namesOf(names.of(target)),
+      name: shortened(name),
+      count,
+    }))
+  return remaining.length === 0 ? {} : { remaining }
 }

@@ -15,6 +15,7 @@ import { Upstream } from '../upstream/upstream.ts'
 import type { DialerParts } from '../upstream/upstream-dialer.ts'
 import { HeldUpstream } from './held-upstream.ts'
 import { ChainRouter } from './chain-router.ts'
+import { remainingTunnels } from './remaining-tunnels.ts'
 import type { Router } from './router.ts'
 import { retireLimits } from '../io/retire.ts'
 
@@ -81,6 +82,9 @@ export class Upstreams {
    * the removed upstreams.
    */
   update(plan: RoutedPlan, identity: ProxyIdentity): () => void {
+    this.#metrics.gauges.remainingTunnels.set(this, () =>
+      [...this.#chains.values()].flatMap(chain => remainingTunnels(chain, name => this.#held.get(name)?.created)),
+    )
     this.#contexts.setLimits(plan.self.outgoingTls)
     this.#outageToleranceMs = plan.self.outageToleranceMs
     for (const held of this.#draining.keys()) this.#drain(held, plan, identity)
@@ -111,6 +115,7 @@ export class Upstreams {
   }
 
   close(): void {
+    this.#metrics.gauges.remainingTunnels.delete(this)
     for (const chain of this.#chains.values()) chain.close()
     for (const held of [...this.#held.values(), ...this.#draining.keys()]) this.#close(held)
     this.#chains.clear()

@@ -83,6 +83,9 @@ export interface Avoided {
   nextTrialMs?: number | undefined
 }
 
+/** The open TCP connections at a failover target that new connections no longer use. */
+export type RemainingTunnels = Pick<Avoided, 'upstream' | 'target' | 'name'> & { count: number }
+
 interface LastFailure {
   detail: string
   mark: Cause['mark']
@@ -137,6 +140,7 @@ export class ProxyMetrics {
     failover: new Map<string, () => number>(),
     /** What each upstream and each router avoids. */
     avoided: new Map<object, () => Avoided[]>(),
+    remainingTunnels: new Map<object, () => RemainingTunnels[]>(),
     /** The index of the locality tier in use, for each upstream. */
     locality: new Map<string, () => number>(),
     /** The number of usable reverse sessions with each peer. */

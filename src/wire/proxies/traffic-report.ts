@@ -226,6 +226,11 @@ export const TrafficReport = z.object({
   keyFailures: z.array(z.object({ provider: name, ageMs: count, hasKeys: z.boolean() })).optional(),
   /** Why the cache of the proxy, or of its client agent, can be neither updated nor deleted. */
   staleCache: name.optional(),
+  /** The open TCP connections at failover targets that new connections no longer use. `name` is the target as `isthmus why` names it. */
+  remaining: z
+    .array(z.object({ upstream: z.object(otherEnd), target: z.object(otherEnd), name, count }))
+    .max(reportLimits.upstreams)
+    .optional(),
   /** The app, or the upstreams, that have begun no response for `ageMs` although requests wait. */
   stalled: z
     .array(z.object({ upstream: z.object(otherEnd).optional(), count, ageMs: count }))

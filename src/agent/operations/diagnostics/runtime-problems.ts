@@ -1,4 +1,4 @@
-/** Reports faults that fail calls although every health check passes, and that show in no error rate. */
+/** Reports faults that affect calls although every health check passes, and that show in no error rate. */
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -12,7 +12,8 @@ import { shareAgain } from './share-command.ts'
 import { hostHeaderMeta } from '../../../mesh/match/host-rewrite.ts'
 
 export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene, by: Authorizer): Generator<Found> {
-  for (const rows of services) yield* [...ofSilent(rows, scene), ...ofStalls(rows, by), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
+  for (const rows of services)
+    yield* [...ofSilent(rows, scene), ...ofStalls(rows, by), ...ofRemaining(rows, by), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
   yield* ofCaches(services)
   for (const name of new Set(by.allows('acl', 'read') ? scene.heard.flatMap(each => each.failingAuthMethods ?? []) : [])) {
     const text = `A server cannot fetch the keys of the auth method ${name}, so logins use the last keys, even revoked ones.`
@@ -62,6 +63,25 @@ function* ofStalls({ traffic: { service, kind }, reports = [] }: ServiceRows, by
         text: `${destination} ${silence}`,
         advice: `${unless}: tell its operator.`,
       }
+  }
+}
+
+/** Reports TCP connections that have not returned from a failover target. They still work, so that is only a warning. */
+function* ofRemaining({ traffic: { service }, reports = [] }: ServiceRows, by: Authorizer): Generator<Found> {
+  const all = reports.flatMap(each => each.remaining ?? []).filter(each => mayRead(by, each.upstream) && mayRead(by, each.target))
+  for (const same of Map.groupBy(all, each => `${shown(each.upstream)} ${each.name}`).values()) {
+    const { upstream, target, name } = same[0]!
+    const [destination, count] = [shown(upstream), same.reduce((sum, each) => sum + each.count, 0)]
+    const [connections, remain] = count === 1 ? ['1 TCP connection', 'remains'] : [`${count} TCP connections`, 'remain']
+    yield {
+      kind: 'connections-remain',
+      service,
+      source: service,
+      destination,
+      peer: target.peer,
+      text: `${connections} from ${service} to ${destination} ${remain} at the failover target ${name}, while new ones go to a preferred target.`,
+      advice: `Open connections cannot move. Make ${service} reconnect: restart it, or limit the lifetime of its pooled connections.`,
+    }
   }
 }
 

@@ -18,7 +18,7 @@ const kinds = {
     app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
     address-unreached app-on-one-host cache-stale import-down import-expiring update-lost memory-small notify-failing
     proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
-    token-refused upstream-failover upstream-refusing upstream-slow target-left instance-ejected peer-unknown failover-omitted`),
+    token-refused upstream-failover upstream-refusing upstream-slow target-left instance-ejected peer-unknown failover-omitted connections-remain`),
 }
 
 const inError = { notRun: 'is in the error of a refused request, not in a problem or an access report' }

@@ -55,6 +55,7 @@ const table = `
   target-left          proxy   call    posted
   instance-ejected     proxy   call    posted
   upstream-failover    proxy   call    posted
+  connections-remain   proxy   report  posted
   certificate-expiring server  state   posted
   certificate-source   server  state   posted
   certificate-staged   server  state   posted

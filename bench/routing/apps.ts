@@ -7,11 +7,22 @@ import { appPort, controlPort, slowMs, whoMethod, type Fault, type Protocol } fr
 
 const [host, protocol, ...names] = process.argv.slice(2) as [string, Protocol, ...string[]]
 let faults: Record<string, Fault | undefined> = {}
+/** When each instance with a capacity will have worked off its queue. */
+const idleAtMs = new Map<string, number>()
 
 function serve(name: string, respond: () => void, fail: () => void): void {
-  if (faults[name] === undefined) respond()
-  else if (faults[name] === 'slow') setTimeout(respond, slowMs)
-  else if (faults[name] === 'errors') fail()
+  const fault = faults[name]
+  if (fault === undefined) respond()
+  else if (fault === 'slow') setTimeout(respond, slowMs)
+  else if (fault === 'errors') fail()
+  else if (fault !== 'hangs') {
+    const nowMs = performance.now()
+    const waitMs = Math.max(0, (idleAtMs.get(name) ?? 0) - nowMs)
+    if (waitMs > (fault.maxWaitMs ?? Infinity)) return fail()
+    const doneMs = waitMs + 1000 / fault.callsPerSecond
+    idleAtMs.set(name, nowMs + doneMs)
+    setTimeout(respond, doneMs)
+  }
 }
 
 const servers: Record<Protocol, (name: string, port: number) => void> = {
@@ -41,6 +52,7 @@ for (const [index, name] of names.entries()) servers[protocol](name, appPort(ind
 createServer((request, response) => {
   void json(request).then(given => {
     faults = given as typeof faults
+    for (const name of names) if (faults[name] === undefined) idleAtMs.delete(name)
     response.end()
   })
 }).listen(controlPort, host)

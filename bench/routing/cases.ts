@@ -1,4 +1,5 @@
 /** The ways in which instances and clusters misbehave while they pass their health checks. Each case returns a percentage of the calls. */
+import { sleep } from '../wan/network.ts'
 import { api } from '../wan/paths.ts'
 import type { Cluster } from './cluster.ts'
 import { instanceOf, upstreams, westInstances, type Lab } from './lab.ts'
@@ -16,6 +17,7 @@ const faultSeconds = 20
 const weights = [1, 1, 2, 4]
 
 const percent = (calls: Call[], test: (call: Call, index: number) => boolean) => (100 * calls.filter(test).length) / calls.length
+const succeeded = (calls: Call[]) => percent(calls, ({ instance }) => instance !== undefined)
 const shares = (calls: Call[]) => westInstances.map(id => percent(calls, ({ instance }) => instance === id))
 const resolver = (cluster: Cluster, fields: object, Name = 'api') => cluster.configure({ Kind: 'service-resolver', Name, ...fields })
 
@@ -24,6 +26,22 @@ async function goodCalls(lab: Lab, port: number, faults: Record<string, Fault>):
   await lab.restart(port)
   await lab.setFaults(faults)
   return percent(await lab.load(port, faultSeconds), ({ instance, ms }) => instance !== undefined && ms < 250 + 3 * lab.setting.rtt)
+}
+
+/** Splits the calls evenly while `run` lasts. Consul's splits cannot name a peer, so they name the redirects `api-west` and `api-north`. */
+async function withSplit(lab: Lab, services: [string, string], run: () => Promise<number>): Promise<number> {
+  for (const Peer of ['west', 'north']) await resolver(lab.east, { Redirect: { Service: 'api', Peer } }, `api-${Peer}`)
+  await lab.east.configure({ Kind: 'service-splitter', Name: 'api', Splits: services.map(Service => ({ Weight: 50, Service })) })
+  const result = await run()
+  await api(lab.east.site, 'DELETE', '/v1/config/service-splitter/api')
+  return result
+}
+
+/** Makes north the only standby of the local instance, and then starts the faults. */
+async function startWithStandby(lab: Lab, faults: Record<string, Fault>): Promise<void> {
+  await resolver(lab.east, { Failover: { '*': { Targets: [{ Peer: 'north' }] } } })
+  await lab.restart(upstreams.own)
+  await lab.setFaults(faults)
 }
 
 async function withFailover(lab: Lab, faults: Record<string, Fault>): Promise<number> {
@@ -89,14 +107,41 @@ export const cases = {
   'active-active': {
     what: 'One of two peers in a split fails its calls',
     goal: 97,
+    run: lab => withSplit(lab, ['api-west', 'api-north'], () => goodCalls(lab, upstreams.own, { n0: 'errors' })),
+  },
+  'brief-fault': {
+    what: 'A split at 80% load: one leg fails for one second',
+    goal: 98,
+    run: lab =>
+      withSplit(lab, ['api', 'api-north'], async () => {
+        const capacities = { e0: { callsPerSecond: 40 }, n0: { callsPerSecond: 40 } }
+        await lab.restart(upstreams.own)
+        await lab.setFaults(capacities)
+        const calls = lab.load(upstreams.own, 80, () => 64)
+        await sleep(5)
+        await lab.setFaults({ ...capacities, e0: 'errors' })
+        await sleep(1)
+        await lab.setFaults(capacities)
+        return succeeded(await calls)
+      }),
+  },
+  'small-standby': {
+    what: 'The first cluster sheds bursts, and the standby is small',
+    goal: 77,
     async run(lab) {
-      // Consul's splits cannot name a peer, so each names a redirect.
-      for (const Peer of ['west', 'north']) await resolver(lab.east, { Redirect: { Service: 'api', Peer } }, `api-${Peer}`)
-      const Splits = ['west', 'north'].map(name => ({ Weight: 50, Service: `api-${name}` }))
-      await lab.east.configure({ Kind: 'service-splitter', Name: 'api', Splits })
-      const good = await goodCalls(lab, upstreams.own, { n0: 'errors' })
-      await api(lab.east.site, 'DELETE', '/v1/config/service-splitter/api')
-      return good
+      await startWithStandby(lab, { e0: { callsPerSecond: 70, maxWaitMs: 200 }, n0: { callsPerSecond: 15, maxWaitMs: 200 } })
+      return succeeded(await lab.load(upstreams.own, 40, seconds => (seconds % 4 < 1 ? 130 : 30)))
+    },
+  },
+  'rare-caller': {
+    what: 'One GET every 21 s, and the first target fails its calls',
+    goal: 95,
+    async run(lab) {
+      await startWithStandby(lab, { e0: 'errors' })
+      // These calls reveal the fault, and are not counted.
+      await lab.load(upstreams.own, 1)
+      await sleep(21)
+      return succeeded(await lab.load(upstreams.own, 64, () => 1 / 21))
     },
   },
 } satisfies Record<string, Case>

@@ -7,7 +7,7 @@ import { call, until } from '../../test/support/processes.ts'
 import { dist } from '../machine/programs.ts'
 import { Link, sleep } from '../wan/network.ts'
 import { Cluster, peer, startMs, type Instance, type Product } from './cluster.ts'
-import { callsPerSecond, load, type Call } from './load.ts'
+import { callsPerSecond, load, type Call, type Rate } from './load.ts'
 import { appPort, controlPort, type Fault, type Protocol } from './protocols.ts'
 
 export interface Setting {
@@ -89,8 +89,8 @@ export class Lab {
     await this.load(port, 2)
   }
 
-  load(port: number, seconds: number): Promise<Call[]> {
-    return load(this.setting.protocol, this.east.site.address, port, Math.round(seconds * callsPerSecond))
+  load(port: number, seconds: number, rate?: Rate): Promise<Call[]> {
+    return load(this.setting.protocol, this.east.site.address, port, seconds, rate)
   }
 
   /** Replaces the faults of all instances. */

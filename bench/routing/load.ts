@@ -1,4 +1,4 @@
-/** The caller's app: it begins 50 calls per second, whatever became of the earlier ones, and gives up on each after 2 s. */
+/** The caller's app: it begins calls at a given rate, whatever became of the earlier ones, and gives up on each after 2 s. */
 import { connect } from 'node:net'
 import { text } from 'node:stream/consumers'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -51,8 +51,17 @@ const callers: Record<Protocol, (host: string, port: number) => Caller> = {
   }),
 }
 
+/** Calls per second, by the seconds since the load began. */
+export type Rate = (seconds: number) => number
+
 /** Returns the calls in the order in which they began. */
-export async function load(protocol: Protocol, host: string, port: number, count: number): Promise<Call[]> {
+export async function load(
+  protocol: Protocol,
+  host: string,
+  port: number,
+  seconds: number,
+  rate: Rate = () => callsPerSecond,
+): Promise<Call[]> {
   const caller = callers[protocol](host, port)
   const timed = async (user: string): Promise<Call> => {
     const beganMs = performance.now()
@@ -60,9 +69,10 @@ export async function load(protocol: Protocol, host: string, port: number, count
     return { user, instance, ms: performance.now() - beganMs }
   }
   const calls: Promise<Call>[] = []
-  for (let i = 0; i < count; i += 1) {
-    calls.push(timed(`user-${i % users}`))
-    await delay(1000 / callsPerSecond)
+  // The calls follow a schedule, so that late timers do not lower the rate.
+  for (let dueMs = 0, startMs = performance.now(); dueMs < seconds * 1000; dueMs += 1000 / rate(dueMs / 1000)) {
+    await delay(Math.max(0, startMs + dueMs - performance.now()))
+    calls.push(timed(`user-${calls.length % users}`))
   }
   return Promise.all(calls).finally(() => caller.close?.())
 }

@@ -4,8 +4,15 @@ import type { MethodDefinition } from '@grpc/grpc-js'
 export type Protocol = 'http' | 'grpc' | 'tcp'
 
 /** An instance without a fault responds at once. `errors` is HTTP's 503 or gRPC's UNAVAILABLE. */
-export type Fault = 'slow' | 'hangs' | 'errors'
+export type Fault = 'slow' | 'hangs' | 'errors' | Capacity
 export const slowMs = 600
+
+/** An instance that serves one queue in order. It also does the work of callers that have given up. */
+export interface Capacity {
+  callsPerSecond: number
+  /** A call that would wait longer fails at once. Absent for an unlimited queue. */
+  maxWaitMs?: number
+}
 
 /** The apps of a cluster accept their faults at this port. NAT forwards it. */
 export const controlPort = 9400

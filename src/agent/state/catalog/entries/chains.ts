@@ -4,6 +4,7 @@
  */
 import { MeshError } from '../../../../lib/errors.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
+import { membersOnlyIn } from '../../../../mesh/config/sameness-group.ts'
 import { NameIndex } from '../../../../mesh/names/name-index.ts'
 import {
   chainLimits,
@@ -166,11 +167,15 @@ export function demandValidChains(tables: Tables, datacenter: string, change: Ch
     if (entries.splitter(service) && entries.resolver(service)) demandValidForTcp(request, stored, entries)
   }
   // A service without a chain of its own has only one list of members, which always fits.
-  const isDefaultGroup = change.entry?.kind === 'sameness-group' && change.entry.defaultForFailover
-  for (const service of isDefaultGroup ? chainNames(tables).value : []) {
+  for (const service of addsDefaultMember(change.entry, tables) ? chainNames(tables).value : []) {
     const compiled = measureChain({ service, datacenter }, entries)
     if (compiled.ok) demandLength(compiled, () => measureChain({ service, datacenter }, stored), changed, entries)
   }
+}
+
+function addsDefaultMember(next: ConfigEntry | undefined, tables: Tables): boolean {
+  if (next?.kind !== 'sameness-group' || !next.defaultForFailover) return false
+  return membersOnlyIn(next, tables.defaultGroup().value, tables.partitionName).length > 0
 }
 
 /** An upstream with the protocol `tcp` skips the splitter, and so may reach a resolver that no split leads to. */

@@ -14,7 +14,7 @@ const alertCode = 'ERR_SSL_TLSV1_ALERT_USER_CANCELLED'
  * A refused connection stays open until the caller closes it, because unread bytes would turn its end into a reset that can overtake the
  * alert. These limits bound the time, and the number of such connections in the process.
  */
-export const lingerLimits = { ms: 1000, connections: 128 }
+const lingerLimits = { ms: 1000, connections: 128 } as const
 let lingering = 0
 
 /** Sends the alert and closes the connection. Call it before any other byte was sent. */

@@ -1,6 +1,6 @@
 // Calls over reverse sessions, and how gateways find out whether they need them.
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
+import { connect, type AddressInfo } from 'node:net'
 import { createServer } from 'node:tls'
 import t from 'tap'
 import { meshGatewayId } from '../../../../src/mesh/names/spiffe.ts'
@@ -130,4 +130,15 @@ t.test('sessions end with the peering, and calls with the export', async t => {
   east.tell('gateway', [['reverse', 'west', null]])
   await until(async () => (await metricOf(gateway, 'isthmus_proxy_reverse_sessions')) === 0)
   t.equal(await sessions(), 0)
+})
+
+t.test("a call that exceeds the peer's connection quota fails with overflow", async t => {
+  const { web, west, gateway, dial, sessions } = await startReverse(t)
+  west.tell('gateway', [['self', 'gateway', gatewaySelf({ peerLimits: [{ peer: 'partner-east', maxConnections: 1 }] })]])
+  dial()
+  await until(async () => (await sessions()) > 0 && JSON.stringify(gateway.status.plan()).includes('maxConnections":1'))
+  const held = connect(web.port('db?peer=west')!, '127.0.0.1').on('error', () => {})
+  await once(held, 'data')
+  t.match(await call(web.port('api?peer=west')!, '/'), { status: 503, body: /overflow$/ }, 'the refusal passes through both gateways')
+  held.destroy()
 })

@@ -20,6 +20,7 @@ export const benchmarks = {
   'first-calls': at('first-calls', 'CPU of a first call to a name with 10 and 1,000 names in use, and of the idle caller'),
   wan: at('wan/main', 'calls between clusters over emulated WAN links, beside plain TCP and Envoy', 'linux wan'),
   routing: at('routing/main', 'good calls while instances and peers fail but pass their checks, beside Consul with Envoy', 'linux wan'),
+  failover: at('failover/main', 'good calls in simulated clusters with capacities and queues, beside no failover', ''),
   micro: at('micro/main', 'nanoseconds per decision of the pure functions', ''),
   control: at('control/main', 'DNS and health queries per CPU-second, and replication to a peer, beside Consul'),
   acl: at('acl-cost', 'CPU of an agent with ACLs, beside the same without'),

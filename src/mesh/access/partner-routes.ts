@@ -32,8 +32,8 @@ function* flatten(chain: DiscoveryChain): Generator<PartnerRoute> {
   for (const [index, route] of routing.routes.entries()) {
     const match = chain.nodes[chain.startNode]!.routes?.[index]!.definition.match?.http ?? {}
     for (const split of route.next.kind === 'split' ? route.next.splits : [undefined]) {
-      // The requests of a split that leaves the cluster go to its heirs here, which have routes of their own.
-      if (split && !isLocal(split) && split.heirs?.some(isLocal)) continue
+      // The requests of a split that leaves the cluster go to its fallbacks here, which have routes of their own.
+      if (split && !isLocal(split) && split.fallbacks?.some(isLocal)) continue
       const editsRequests = Boolean(route.rewrite ?? route.requestHeaders ?? split?.requestHeaders)
       for (const [rank, id] of (split?.resolver ?? (route.next as ResolverPlan)).targets.entries()) {
         const found = chain.targets[id]

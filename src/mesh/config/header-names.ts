@@ -30,5 +30,20 @@ export function isPartnerHeader(name: string): boolean {
   return name.length === partnerHeader.length && /^x[^a-z\d]isthmus[^a-z\d]partner$/i.test(name)
 }
 
+/**
+ * Tells a calling proxy how often a failed request has already been retried. The caller deducts that from its own retries, so that the
+ * retries of several proxies do not multiply.
+ */
+export const retriesHeader = 'x-isthmus-retries'
+
+/**
+ * Marks a proxy's own 503 for a limit, so that a caller does not fail over from a target that only protects itself. A sidecar removes it
+ * from the responses of its app, and a caller accepts it only from an isthmus proxy.
+ */
+export const limitHeader = 'x-isthmus-overloaded'
+
+/** The header as a list of response fields: its name, then its value. */
+export const limitFields: readonly string[] = [limitHeader, 'true']
+
 /** See proxy/http1/app-unreached.ts. */
 export const unreachedHeader = 'x-isthmus-app-unreached'

@@ -13,7 +13,7 @@ import {
 import { hostSetBy } from '../match/header-edit.ts'
 import { isEditable } from '../config/header-names.ts'
 import { isRefusal, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
-import { routeLimits } from '../routing/routing.ts'
+import { noResponseConditions, routeLimits } from '../routing/routing.ts'
 import type { Clusters } from './clusters.ts'
 import { regex, seconds, type Json } from './forms.ts'
 import { withHost } from './host-script.ts'
@@ -223,7 +223,7 @@ const atAnotherEndpoint = {
  */
 export function withTimeout(timeoutMs: number | undefined, retry_policy?: Json, perTryMs?: number): Json {
   const conditions = typeof retry_policy?.['retry_on'] === 'string' ? retry_policy['retry_on'].split(',') : []
-  const retriesTimeouts = conditions.some(each => ['5xx', 'gateway-error', 'reset'].includes(each))
+  const retriesTimeouts = conditions.some(each => noResponseConditions.has(each))
   const limiting = (ms: number | undefined) => (ms ? { ...retry_policy, per_try_timeout: seconds(ms) } : retry_policy)
   if (timeoutMs !== undefined || retriesTimeouts) return { timeout: seconds(timeoutMs), retry_policy: limiting(perTryMs) }
   return { timeout: '0s', retry_policy: limiting(Math.min(perTryMs ?? Infinity, defaultRequestTimeoutMs)) }

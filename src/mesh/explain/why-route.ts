@@ -9,7 +9,6 @@ import { failoverLimits, firstTarget, followHealth } from '../balance/failover.t
 import { forwarded } from '../routing/forwarded.ts'
 import { isDenial, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
-import type { Route } from '../config/routing-entry.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
 import { isSameName, shown } from '../names/service-name.ts'
@@ -59,16 +58,17 @@ export function explainRoute(
       targets: [],
     }
   }
-  const written = chain.nodes[chain.startNode]?.routes?.[plan.routing.routes.indexOf(taken)]?.definition
-  if (written !== undefined) steps.push(routeStep(taken, written, plan.routing.routes.length, from))
+  if (plan.routing.table !== undefined) steps.push(routeStep(taken, plan.routing.routes.length, from))
   const splits = taken.next.kind === 'split' ? taken.next.splits : [undefined]
   const targets: ReachedTarget[] = []
   const choose = (split: SplitPlan) => chooseTarget(split.resolver, plan, upstreams, request)
   const serves = ({ order, current }: Chosen) => order[current]?.usable === true
+  // The denial of a split's own target is a decision, so its calls stay.
+  const givesUpCalls = (chosen: Chosen) => (isDenial(chosen.plan) ? chosen.current > 0 : !serves(chosen))
   for (const [i, split] of splits.entries()) {
-    const heirs = split?.heirs && !serves(choose(split)) && !isDenial(choose(split).plan) ? split.heirs.map(choose) : []
-    const serving = heirs.filter(each => serves(each) && !isDenial(each.plan)).map(each => each.name)
-    const details = heirs.filter(each => isDenial(each.plan)).map(each => `skips ${each.name} (${denialOf(each.plan)})`)
+    const fallbacks = split?.fallbacks && givesUpCalls(choose(split)) ? split.fallbacks.map(choose) : []
+    const serving = fallbacks.filter(each => serves(each) && !isDenial(each.plan)).map(each => each.name)
+    const details = fallbacks.filter(each => isDenial(each.plan)).map(each => `skips ${each.name} (${denialOf(each.plan)})`)
     const skipped = details.length > 0 && { details }
     if (split !== undefined && taken.next.kind === 'split' && serving.length > 0) {
       const step = splitStep(split, share(taken.next, i), undefined, from)
@@ -110,18 +110,13 @@ function chainStep({ nodes, startNode, default: isDefault, protocol, startVia, s
   return { step: 'chain', state: 'ok', text: `${what}; ${protocol}`, ...(sources.length > 0 ? { from: sources } : {}) }
 }
 
-function routeStep(
-  { entry, via, rewrite, timeoutMs, retry, retriesAsked }: RoutePlan,
-  { destination }: Route,
-  count: number,
-  from: From,
-): WhyStep {
+function routeStep({ entry, via, rewrite, timeoutMs, retry, retriesAsked }: RoutePlan, count: number, from: From): WhyStep {
   const caught = !entry.endsWith(']')
   const text = caught ? `none of the ${count - 1} routes matches: the default route applies` : `${entry} matches`
   const details = [
     ...(rewrite === undefined ? [] : [`rewrites the path to begin with ${rewrite.to}`]),
     ...(timeoutMs === undefined ? [] : [timeoutMs === 0 ? 'no request timeout' : `request timeout ${timeoutMs} ms`]),
-    ...(destination?.perTryTimeoutMs ? [`each attempt times out after ${destination.perTryTimeoutMs} ms`] : []),
+    ...(retry?.perTryMs ? [`each attempt times out after ${retry.perTryMs} ms`] : []),
     ...(retry === undefined ? [] : [retryText(retry, retriesAsked)]),
   ]
   return { step: 'route', state: 'ok', text, from: [entry, ...via].flatMap(from), ...(details.length > 0 ? { details } : {}) }

@@ -3,7 +3,7 @@ export const avoidanceCauses = {
   unreachable: 'no connection can be opened',
   'app-unreached': 'a sidecar there cannot reach its app',
   responses: 'consecutive requests got a server error or no response',
-  errors: 'consecutive calls ended in 502, 503, 504, UNAVAILABLE or a reset',
+  errors: 'too many calls ended in 502, 503, 504, UNAVAILABLE or a reset',
   unanswered: 'it has stopped answering',
   unavailable: 'it has no healthy instance, or cannot be reached',
 } as const

@@ -175,10 +175,11 @@ const definitions = {
     },
   },
   overflow: {
+    why: 'a sidecar or gateway refuses new connections at a limit (`--live`)',
     call: {
       flag: 'UO',
-      cause: 'a limit of the circuit breaker is reached',
-      advice: 'Look at the called app, or raise the limits of the upstream.',
+      cause: 'a limit of connections or concurrent requests is reached',
+      advice: "Look at the called app, or raise the limits of the upstream, the service's MaxInboundConnections or the share's quota.",
     },
   },
   'rate-limited': { call: { flag: 'RL', cause: 'the caller is over a quota' } },

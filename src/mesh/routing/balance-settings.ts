@@ -71,10 +71,12 @@ export const RetryLimits = z.object({
   retries: z.number().int().default(1),
   /** Timeout of one attempt; 0 disables it. */
   perTryMs: z.number().default(0),
-  /** Response statuses that are retried if the request allows it. */
+  /** Response statuses that are retried, whatever the method. */
   statuses: z.array(z.number().int()).default([]),
   /** gRPC statuses that are retried. They arrive in a response with HTTP status 200. */
   grpcStatuses: z.array(z.number().int()).default([]),
+  /** If true, a reset or a per-try timeout is retried whatever the method, and not only for a safe request. */
+  onNoResponse: z.boolean().default(false),
   /** Retry budget: concurrent retries are limited to this percentage of the in-flight requests, but `budgetMinimum` are always allowed. */
   budgetPercent: z.number().default(20),
   budgetMinimum: z.number().int().default(3),

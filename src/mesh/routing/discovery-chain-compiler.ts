@@ -28,7 +28,7 @@ import {
   type ServiceSplitter,
   type Split,
 } from '../config/routing-entry.ts'
-import { withHeirs } from './split-heirs.ts'
+import { withFallbacks } from './split-fallbacks.ts'
 import { internalSni } from '../names/sni.ts'
 import { defaultPartition, partitionOf } from '../names/partition-name.ts'
 
@@ -189,7 +189,7 @@ class ChainCompiler {
     const start = this.#router() ?? this.#splitterOrResolver(this.#destination({}, service))
     this.#refuseCycles(start.node)
     this.#flatten()
-    this.#findHeirs()
+    this.#findFallbacks()
     const protocol = this.#effectiveProtocol()
     const reached = this.#reached(keyOf(start.node))
     const chain: DiscoveryChain = {
@@ -553,10 +553,10 @@ class ChainCompiler {
     }
   }
 
-  #findHeirs(): void {
+  #findFallbacks(): void {
     const targetOf = (key: string) => this.#targets.get(this.#nodes.get(key)!.resolver!.target)!
     for (const node of this.#nodes.values())
-      if (node.splits) node.splits = withHeirs(node.splits, targetOf, service => this.#entries.resolver(service)?.defaultSubset)
+      if (node.splits) node.splits = withFallbacks(node.splits, targetOf, service => this.#entries.resolver(service)?.defaultSubset)
   }
 
   #flattened(split: CompiledSplit): CompiledSplit[] {

@@ -65,7 +65,7 @@ export const ChainNode = wireNode.extend({
         entry: z.string().default(''),
         /** Equal for the splits that lead to the same service, here or in a peer. Absent if no other split could take over this one's calls. */
         group: z.number().int().optional(),
-        /** True if the split inherits the weight of those in its group that cannot serve. */
+        /** True if the split is a fallback for the others in its group. The name is fixed by the proxies' caches. */
         isHeir: z.boolean().optional(),
       }),
     )

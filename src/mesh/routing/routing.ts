@@ -34,8 +34,8 @@ export interface SplitPlan {
   resolver: ResolverPlan
   /** In hundredths of a percent. */
   weight: number
-  /** The splits that take over this one's calls while it cannot serve (split-heirs.ts). It may be among them. */
-  heirs: readonly SplitPlan[] | undefined
+  /** The splits that take over this one's calls while it cannot serve (split-fallbacks.ts). It may be among them. */
+  fallbacks: readonly SplitPlan[] | undefined
 }
 
 export interface SplitterPlan {
@@ -113,10 +113,12 @@ export function chooseSplit({ ends, total, splits }: SplitterPlan, point: number
   return splits[i]!
 }
 
-/** Chooses among splits by their weights, for a random number in [0, 1). */
-export function chooseHeir(heirs: readonly SplitPlan[], point: number): SplitPlan | undefined {
-  let left = point * heirs.reduce((sum, { weight }) => sum + weight, 0)
-  return heirs.find(({ weight }) => (left -= weight) < 0)
+/** Returns the fallbacks of a split. A random number in [0, 1) chooses the first by their weights, and the others follow in turn. */
+export function fallbacksOf(split: SplitPlan, point: number): SplitPlan[] {
+  const others = split.fallbacks?.filter(each => each !== split) ?? []
+  let left = point * others.reduce((sum, { weight }) => sum + weight, 0)
+  const first = others.findIndex(({ weight }) => (left -= weight) < 0)
+  return [...others.slice(first), ...others.slice(0, first)]
 }
 
 /** Replaces the prefix of a path and keeps the query. A double slash at the joint becomes a single one. */
@@ -171,7 +173,10 @@ function rewriteOf({ pathExact, pathPrefix }: RouteMatch, to: string): Rewrite |
   return { length: pathExact ? Infinity : pathText(byteString(pathPrefix ?? '')).length, to }
 }
 
-/** Response statuses for Envoy's retry conditions. A stream that breaks before the response is retried in any case. */
+/** Envoy's retry conditions that cover an attempt without a response: a reset or a per-try timeout. */
+export const noResponseConditions: ReadonlySet<string> = new Set(['5xx', 'gateway-error', 'reset'])
+
+/** Response statuses for Envoy's retry conditions. */
 const statusesOf: Record<string, readonly number[]> = {
   '5xx': Array.from({ length: 100 }, (_, i) => 500 + i),
   'gateway-error': [502, 503, 504],
@@ -188,12 +193,14 @@ const grpcStatusesOf: Record<string, number> = {
 }
 
 function retryOf(destination: RouteDestination): RetryLimits | undefined {
-  const { numRetries = 0, retryOnConnectFailure = false, retryOn = [], retryOnStatusCodes = [] } = destination
-  if (numRetries === 0 && !retryOnConnectFailure && retryOn.length === 0 && retryOnStatusCodes.length === 0) return undefined
+  const { numRetries = 0, retryOnConnectFailure = false, retryOn = [], retryOnStatusCodes = [], perTryTimeoutMs = 0 } = destination
+  const hasConditions = retryOnConnectFailure || retryOn.length > 0 || retryOnStatusCodes.length > 0
+  if (numRetries === 0 && perTryTimeoutMs === 0 && !hasConditions) return undefined
   const statuses = new Set([...retryOn.flatMap(condition => statusesOf[condition] ?? []), ...retryOnStatusCodes])
   const retries = Math.min(numRetries || 1, routeLimits.mostRetries)
   const grpcStatuses = retryOn.flatMap(condition => grpcStatusesOf[condition] ?? [])
-  return { ...defaultRetryLimits, retries, statuses: [...statuses], grpcStatuses }
+  const onNoResponse = retryOn.some(condition => noResponseConditions.has(condition))
+  return { ...defaultRetryLimits, retries, perTryMs: perTryTimeoutMs, statuses: [...statuses], grpcStatuses, onNoResponse }
 }
 
 /** Stands in for a missing node of an incomplete chain, so that only the requests that reach it fail. */
@@ -216,7 +223,7 @@ function compileNext(
     total += scaledWeight(weight)
     ends.push(total)
     if (group !== undefined && !groups.has(group)) groups.set(group, [])
-    const heirs = group === undefined ? undefined : groups.get(group)
+    const fallbacks = group === undefined ? undefined : groups.get(group)
     splits.push({
       entry,
       via,
@@ -224,9 +231,9 @@ function compileNext(
       responseHeaders: compileHeaderEdit(definition.responseHeaders, problems),
       resolver: compileResolver(chain, nextNode, resolvers, problems),
       weight: scaledWeight(weight),
-      heirs,
+      fallbacks,
     })
-    if (isHeir) heirs?.push(splits.at(-1)!)
+    if (isHeir) fallbacks?.push(splits.at(-1)!)
   }
   if (splits.length > 0) return { kind: 'split', ends, total, splits }
   problems.push(`${key} has no split with a weight above 0: its requests fail`)

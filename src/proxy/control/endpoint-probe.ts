@@ -12,6 +12,7 @@ import type { WhyProbe } from '../../mesh/explain/why-report.ts'
 import type { WhyCode } from '../../mesh/failures/failure-reasons.ts'
 import { probeProtocol, probeRefusal } from '../../wire/peering/gateway-probe.ts'
 import type { EndpointProbe } from '../../wire/proxies/proxy-queries.ts'
+import { isAtLimit } from '../io/limit-alert.ts'
 import { presentedChain } from '../identity/peer-chain.ts'
 import { authenticate, dateFault, readBundle, spiffeUriOf } from '../identity/peer-identity.ts'
 
@@ -132,6 +133,11 @@ class Probe {
   }
 
   async #afterClose({ cause, isReset }: Extract<Handshake, { end: 'closed' }>): Promise<Finding> {
+    if (isAtLimit({ cause })) {
+      const raise = "raise the service's MaxInboundConnections, or the share's quota"
+      const next = this.#target.peer === '' ? raise : `ask the operator of ${this.#target.peer} to ${raise}`
+      return { code: 'overflow', text: 'refuses new connections, because a limit is reached', next }
+    }
     if (isNotTls(cause) && this.#target.leavesCluster)
       return {
         code: 'tls-intercepted',

@@ -7,6 +7,7 @@
 import type { ByteStream } from '../io/byte-stream.ts'
 import { BodyReader } from './body.ts'
 import type { AttemptEnd } from '../../mesh/balance/request-attempts.ts'
+import { limitFields, retriesHeader } from '../../mesh/config/header-names.ts'
 import {
   internalErrorFailure,
   internalErrorRefusal,
@@ -24,7 +25,6 @@ import { refusalOf } from './refusals.ts'
 import { ReplayBuffer } from './replay-buffer.ts'
 import { ResponseRelay, type ResponseReceiver } from './response-relay.ts'
 import { isAppUnreached, unreachedFields, unreachedHeader } from './app-unreached.ts'
-import { limitFields } from './limit-mark.ts'
 import { sliceForWrite, localReply, resetText, writeHead } from './writer.ts'
 
 /** The client connection that an exchange belongs to. */
@@ -176,7 +176,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
    * connection.
    */
   retryIfStranded(): void {
-    if (this.opened?.attempts.isStranded === true && !this.relay.hasData && this.mayRetry('broken')) this.retry()
+    if (this.opened?.attempts.isStranded === true && !this.relay.hasData && this.mayRetry('broken', false)) this.retry()
   }
 
   /** Idle timeout of the exchange: how long it may go without transferring data. 0 means no limit. */
@@ -319,20 +319,22 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.sent = true
     stream.write(this.request.forwarded(), 'latin1')
     let more = replay.send(stream)
-    if (upstream.appUnreached === undefined) replay.forget()
+    if (!this.mayRepeatBody) replay.forget()
     if (requestBody.done && requestBody.trailerToSend !== '') more = stream.write(requestBody.trailerToSend, 'latin1')
     // The client may have been paused because the previous server stopped reading.
     if (more) this.owner.resumeClient()
     else this.owner.pauseClient()
   }
 
-  /**
-   * Buffers a part of the body in case the request has to be repeated. Only isthmus servers report that no app was reached, so nothing is
-   * buffered for others.
-   */
+  /** Only isthmus servers report that no app was reached. For others, a body is buffered only if the route retries it. */
+  private get mayRepeatBody(): boolean {
+    return this.upstream!.appUnreached !== undefined || this.opened!.attempts.hasConditions
+  }
+
+  /** Buffers a part of the body in case the request has to be repeated. */
   private keepForReplay(buffer: Buffer, from: number, to: number): void {
     const { replay, upstream, request } = this
-    if (upstream!.appUnreached === undefined) replay.forget()
+    if (!this.mayRepeatBody) replay.forget()
     else replay.append(buffer, from, to, request.contentLength, this.opened!.attempts, upstream!.stream.account)
   }
 
@@ -430,11 +432,17 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.dropUpstream()
     const resets = this.opened?.resetsOnFailure === true
     if (!this.relay.headDone && !resets) {
-      this.sendLocalReply(status, body, source, reason, headers)
+      this.sendLocalReply(status, body, source, reason, [...(headers ?? []), ...this.retriesFields])
       return
     }
     this.abort(source, reason)
     this.owner.abort(resets || this.relay.endsWithConnection)
+  }
+
+  /** The fields that tell an isthmus client how often a failed request was retried. */
+  private get retriesFields(): string[] {
+    const repeats = this.opened?.reportUnreached === true ? this.opened.attempts.repeats : 0
+    return repeats > 0 ? [retriesHeader, String(repeats)] : []
   }
 
   private dropUpstream(): void {
@@ -456,11 +464,12 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
     this.fail(503, unansweredBody, 'upstream', 'upstream-reset', isRefusal ? limitFields : undefined)
   }
 
-  private mayRetry(end: AttemptEnd): boolean {
+  /** `hasEnded` is false if the server may still be processing the request. No condition of a route covers that. */
+  private mayRetry(end: AttemptEnd, hasEnded = true): boolean {
     const { request, sent } = this
     const isSafe = !sent || (request.framing === 'none' && request.idempotent)
     this.mayHaveRun ||= sent
-    return this.opened!.attempts.retryAfter(end, isSafe, isSafe)
+    return this.opened!.attempts.retryAfter(end, isSafe, isSafe || (hasEnded && this.replay.isWhole))
   }
 
   /** Starts another attempt. `fresh`: do not reuse a pooled stream, which may have broken together with the last one. */
@@ -489,9 +498,13 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
       }
       if (reportUnreached === true) head.append(unreachedHeader, '1')
     }
-    if (!attempts.statuses.includes(head.status) || !this.mayRetry('status')) return false
-    this.retry()
-    return true
+    if (attempts.responded(head) && this.mayRetry('status')) {
+      this.retry()
+      return true
+    }
+    const [name, count] = this.retriesFields
+    if (name !== undefined) head.set(name, count!)
+    return false
   }
 
   upstreamData(chunk: Buffer): void {
@@ -502,6 +515,8 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
   beginResponse(head: ResponseHead): string {
     const { requestBody, owner, relay } = this
     if (!this.replay.isEmpty) this.replay.forget()
+    // `discardsResponse` has reported the other statuses.
+    if (head.status < 400) this.opened!.attempts.responded(head)
     this.handler.editResponse?.(head)
     // If the response ends before the request, the rest of the request is not read. Only this head can announce that the connection ends.
     if (!requestBody.done || relay.endsWithConnection || owner.draining) this.closesConnection = true
@@ -517,6 +532,7 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
       this.protocolError('unasked-for upgrade')
       return
     }
+    this.opened!.attempts.responded(head)
     this.handler.editResponse?.(head)
     this.outcome.status = 101
     this.outcome.upgradeMs = this.owner.nowMs() - this.startedAt

@@ -4,6 +4,7 @@
  * as the other one has read.
  */
 import { RequestAttempts, type AttemptEnd } from '../../mesh/balance/request-attempts.ts'
+import { limitFields, retriesHeader } from '../../mesh/config/header-names.ts'
 import { ByteQueue } from '../io/byte-queue.ts'
 import { RetryCopy } from '../io/retry-copy.ts'
 import {
@@ -16,12 +17,19 @@ import {
 } from '../http1/request-handler.ts'
 import { isAppUnreached, unreachedFields } from '../http1/app-unreached.ts'
 import { InterimRate } from '../http1/interim-rate.ts'
-import { limitFields } from '../http1/limit-mark.ts'
 import { resetText } from '../http1/writer.ts'
 import { Attempt, type AttemptOwner } from './attempt.ts'
 import type { Carrier } from './carrier.ts'
 import type { HandledRequest, Http2RequestHandler } from './request-handler.ts'
-import { outgoingResponse, readResponse, trailersOf, type RequestFields, type ResponseHead } from './fields.ts'
+import {
+  editableResponse,
+  outgoingResponse,
+  readResponse,
+  trailersOf,
+  type EditableResponse,
+  type RequestFields,
+  type ResponseHead,
+} from './fields.ts'
 import type { Http2Limits } from './limits.ts'
 import { grpcStatusFor, grpcStatusOf } from './grpc-status.ts'
 import { localReply } from './replies.ts'
@@ -182,7 +190,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
       if (!this.requestEnded && !this.answered) this.fail(408, 'request timeout', 'downstream', 'request-timeout', errorCode.cancel)
       else if (this.answered && this.fields.grpc && !this.client.isBlocked) this.endGrpc('timeout', timeoutText)
       else this.fail(504, timeoutText, 'upstream', 'timeout', errorCode.cancel)
-    } else if (!this.answered && this.request.attempts.isStranded && this.mayRetry('broken')) this.retry(true)
+    } else if (!this.answered && this.request.attempts.isStranded && this.mayRetry('broken', false)) this.retry(true)
   }
 
   private isOverdue(nowMs: number): boolean {
@@ -350,9 +358,17 @@ export class Exchange implements StreamOwner, AttemptOwner {
     this.connect(fresh)
   }
 
-  private mayRetry(end: AttemptEnd): boolean {
+  /** `hasEnded` is false if the server may still be processing the request. No condition of a route covers that. */
+  private mayRetry(end: AttemptEnd, hasEnded = true): boolean {
+    const isSafe = !this.hasBody && this.fields.idempotent
     this.mayHaveRun ||= end !== 'refused' && end !== 'draining'
-    return this.request.attempts.retryAfter(end, !this.hasBody && this.fields.idempotent, this.canReplay)
+    return this.request.attempts.retryAfter(end, isSafe, isSafe || (hasEnded && this.canReplay))
+  }
+
+  /** The fields that tell an isthmus client how often a failed request was retried. */
+  private get retriesFields(): string[] {
+    const repeats = this.handler.reportUnreached === true ? this.request.attempts.repeats : 0
+    return repeats > 0 ? [retriesHeader, String(repeats)] : []
   }
 
   private sendBufferedBody(attempt: Attempt): void {
@@ -393,7 +409,10 @@ export class Exchange implements StreamOwner, AttemptOwner {
   private response(attempt: Attempt, head: ResponseHead, end: boolean): void {
     const { status } = head
     const unreached = attempt.channel.own && head.unreached
-    if (this.retriesInstead(attempt, head, unreached, end)) return
+    const editable = editableResponse(head)
+    if (this.retriesInstead(attempt, editable, unreached)) return
+    // A gRPC call that fails before its first message has its status in this header list, and no trailers.
+    if (this.fields.grpc && end) this.outcome.grpcStatus = grpcStatusOf(head.fields)
     const bodiless = this.fields.method === 'HEAD' || status === 204 || status === 304
     if (!bodiless && head.length >= 0) {
       if (end && head.length > 0) return this.protocolError('malformed response')
@@ -401,7 +420,9 @@ export class Exchange implements StreamOwner, AttemptOwner {
     }
     this.discardBuffer()
     this.outcome.status = status
-    const fields = outgoingResponse(head, edited => this.request.editResponse?.(edited))
+    this.request.editResponse?.(editable)
+    const fields = outgoingResponse(head)
+    if (status >= 400 || this.outcome.grpcStatus > 0) fields.push(...this.retriesFields)
     if (unreached && this.handler.reportUnreached === true) fields.push(...unreachedFields)
     this.answered = true
     this.responder = attempt
@@ -477,7 +498,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   }
 
   /** Returns true if this response is not forwarded, because the request is retried or its stream is reset. */
-  private retriesInstead(attempt: Attempt, { status, fields }: ResponseHead, unreached: boolean, end: boolean): boolean {
+  private retriesInstead(attempt: Attempt, head: EditableResponse, unreached: boolean): boolean {
     const { attempts } = this.request
     if (unreached) {
       const isFirstReport = attempt.channel.appUnreached() || attempt.isLastResort
@@ -490,13 +511,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
         return true
       }
     }
-    // A gRPC call that fails before its first message has its status in this header list, and no trailers.
-    if (this.fields.grpc && end) this.outcome.grpcStatus = grpcStatusOf(fields)
-    const isRetried =
-      (attempts.statuses.includes(status) && this.mayRetry('status')) ||
-      (attempts.grpcStatuses.includes(this.outcome.grpcStatus) && this.mayRetry('grpc-status'))
-    if (!isRetried) return false
-    this.outcome.grpcStatus = -1
+    if (!attempts.responded(head) || !this.mayRetry('status')) return false
     this.retry(true)
     return true
   }
@@ -508,7 +523,7 @@ export class Exchange implements StreamOwner, AttemptOwner {
   /** Answers the client with an error if nothing was sent yet. Otherwise, resets its stream with `code`. */
   private fail(status: number, body: string, source: Outcome['source'], reason: string, code: number, headers?: readonly string[]): void {
     if (this.answered) this.reset(source, reason, code)
-    else this.sendLocalReply(status, body, source, reason, headers)
+    else this.sendLocalReply(status, body, source, reason, [...(headers ?? []), ...this.retriesFields])
   }
 
   private reset(source: Outcome['source'], reason: string, code: number): void {

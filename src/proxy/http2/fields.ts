@@ -245,17 +245,20 @@ export interface EditableResponse extends EditableHead {
   get(name: string): string | undefined
 }
 
-/** The header list of a response as it is forwarded. `edit` may change its fields. */
-export function outgoingResponse(head: ResponseHead, edit?: (head: EditableResponse) => void): string[] {
-  const { fields } = head
-  edit?.({
-    status: head.status,
+/** Returns a view by which the fields of a response are read and changed. */
+export function editableResponse({ status, fields }: ResponseHead): EditableResponse {
+  return {
+    status,
     headers: fields,
     get: name => valueOf(fields, name),
     remove: name => removeField(fields, name),
     append: (name, value) => addField(fields, name, value, special.get(name)),
-  })
-  return [':status', String(head.status), ...fields]
+  }
+}
+
+/** The header list of a response as it is forwarded. */
+export function outgoingResponse({ status, fields }: ResponseHead): string[] {
+  return [':status', String(status), ...fields]
 }
 
 /** The trailers to forward, without fields that must not be in trailers (RFC 9110 6.5.1). Undefined if they are malformed. */

@@ -35,6 +35,6 @@ export function refuseAtLimit(client: ByteStream): void {
 }
 
 /** True if a sidecar or gateway has refused this dial at a limit. */
-export function isAtLimit({ cause }: DialFailure): boolean {
+export function isAtLimit({ cause }: Pick<DialFailure, 'cause'>): boolean {
   return cause === alertCode
 }

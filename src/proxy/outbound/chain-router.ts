@@ -1,21 +1,21 @@
 /**
- * Routes requests by a discovery chain, and remembers which target each resolver uses. mesh/balance/leaving.ts selects that target by the
- * health and reachability of its endpoints, and by how its calls end. A split whose targets cannot serve gives its requests to its heirs.
+ * Routes requests by a discovery chain, and remembers which target each resolver uses. mesh/balance/failover.ts selects that target by the
+ * health and reachability of its endpoints. Single calls move from there by their results (call-moves.ts).
  */
 import type { Logger } from '../../lib/log.ts'
-import { firstTarget, type FailoverState } from '../../mesh/balance/failover.ts'
-import { chooseTarget, dueTrial, goodStanding, isMissed, type Candidate } from '../../mesh/balance/leaving.ts'
-import { failuresToLeave, TargetHealth } from '../../mesh/balance/target-health.ts'
+import { firstTarget, followHealth, type FailoverState } from '../../mesh/balance/failover.ts'
+import type { TargetHealth } from '../../mesh/balance/target-health.ts'
 import { targetName } from '../../mesh/explain/why-route.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import { shown } from '../../mesh/names/service-name.ts'
-import { isDenial, type ChainPlan } from '../../mesh/plan/plan.ts'
+import type { ChainPlan } from '../../mesh/plan/plan.ts'
 import { avoidanceCauses } from '../../mesh/failures/avoidance.ts'
-import { chooseHeir, chooseSplit, route, type ResolverPlan, type SplitPlan } from '../../mesh/routing/routing.ts'
+import { chooseSplit, route, type ResolverPlan } from '../../mesh/routing/routing.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import type { Avoided, ProxyMetrics } from '../telemetry/metrics.ts'
 import { EndpointLog } from '../upstream/endpoint-log.ts'
 import type { Upstream } from '../upstream/upstream.ts'
+import { CallMoves, type Leg, type ResolverTargets } from './call-moves.ts'
 import { maxRequestsOf, type Routed, type Router } from './router.ts'
 
 interface Resolver {
@@ -23,17 +23,16 @@ interface Resolver {
   /** The upstreams of the resolver's targets, in order of preference. Undefined for a target without an upstream in the plan. */
   targets: readonly (Upstream | undefined)[]
   state: FailoverState
+  /** The index of the target that got most calls when it was last checked. It differs from `state.current` if calls have left that one. */
+  busiest: number
 }
 
-export class ChainRouter implements Router, Watched {
+export class ChainRouter implements Router, ResolverTargets, Watched {
+  readonly moves = new CallMoves(this, (upstream, health) => this.#reportChange(upstream, health))
   readonly #metrics: ProxyMetrics
   readonly #log: EndpointLog
   /** Resolvers by name, so that the selected target survives a new plan. */
   readonly #resolvers = new Map<string, Resolver>()
-  /** The health of the targets whose calls could go to another target or split. */
-  #health = new Map<Upstream, TargetHealth>()
-  /** The splits that have heirs. */
-  #splits: readonly SplitPlan[] = []
   #plan: ChainPlan
 
   constructor(plan: ChainPlan, upstreams: Pick<ReadonlyMap<string, Upstream>, 'get'>, metrics: ProxyMetrics, logger?: Logger) {
@@ -55,28 +54,15 @@ export class ChainRouter implements Router, Watched {
   /** `upstreams` is keyed by the name of the resource. */
   update(plan: ChainPlan, upstreams: Pick<ReadonlyMap<string, Upstream>, 'get'>): void {
     this.#plan = plan
-    const splits = plan.routing.routes.flatMap(({ next }) => (next.kind === 'split' ? next.splits : []))
-    this.#splits = splits.filter(split => split.heirs?.some(heir => heir !== split))
-    const withHeirs = new Set(this.#splits.map(({ resolver }) => resolver))
-    const formerHealth = this.#health
-    this.#health = new Map()
     const gone = new Set(this.#resolvers.keys())
     for (const each of plan.routing.resolvers) {
       gone.delete(each.name)
       const before = this.#resolvers.get(each.name)
-      const same = before !== undefined && before.plan.targets.join() === each.targets.join()
-      const resolver: Resolver = {
-        plan: each,
-        targets: each.targets.map(id => upstreams.get(plan.resource.targets[id] ?? '')),
-        state: same ? before.state : firstTarget,
-      }
+      const { state, busiest } = before?.plan.targets.join() === each.targets.join() ? before : { state: firstTarget, busiest: 0 }
+      const resolver = { plan: each, targets: each.targets.map(id => upstreams.get(plan.resource.targets[id] ?? '')), state, busiest }
       this.#resolvers.set(each.name, resolver)
-      for (const upstream of resolver.targets.length > 1 || withHeirs.has(each) ? resolver.targets : []) {
-        if (upstream && maxFailuresOf(upstream) < Infinity)
-          this.#health.set(upstream, formerHealth.get(upstream) ?? this.#newHealth(upstream))
-      }
-      if (resolver.targets.length > 1) this.#metrics.gauges.failover.set(this.#label(each.name), () => this.#currentTarget(each.name))
-      this.#updateTarget(resolver)
+      if (resolver.targets.length > 1) this.#metrics.gauges.failover.set(this.#label(each.name), () => this.#findBusiest(each.name))
+      this.#findBusiest(each.name)
     }
     for (const name of gone) this.#forget(name)
   }
@@ -85,43 +71,33 @@ export class ChainRouter implements Router, Watched {
     const found = route(this.#plan.routing, facts)
     if (found === undefined) return undefined
     if (found.next.kind === 'resolver') return { route: found, split: undefined, resolver: found.next }
-    const chosen = chooseSplit(found.next, Math.random())
-    const keepsCall = chosen.heirs === undefined || !this.#givesUpWeight(chosen) || this.#dueTrial(chosen.resolver, performance.now())
-    const split = keepsCall ? chosen : (chooseHeir(this.#heirsOf(chosen), Math.random()) ?? chosen)
+    const split = chooseSplit(found.next, Math.random())
     return { route: found, split, resolver: split.resolver }
   }
 
   target({ name }: ResolverPlan): Upstream | undefined {
     const resolver = this.#resolvers.get(name)
     if (resolver === undefined) return undefined
-    const [first] = resolver.targets
-    // Fast path: the preferred target is in use and serves.
-    if (resolver.state.current === 0 && (resolver.targets.length === 1 || this.#serves(first))) return first
-    this.#updateTarget(resolver)
-    return resolver.targets[resolver.state.current]
+    const { targets, state } = resolver
+    if (targets.length < 2 || (state.current === 0 && targets[0]?.reaches === true)) return targets[0]
+    const reachable = targets.map(each => each?.reaches === true)
+    resolver.state = followHealth(state, reachable, performance.now())
+    if (resolver.state.current !== state.current) this.#findBusiest(name)
+    return targets[resolver.state.current]
   }
 
-  takeTrial(resolver: ResolverPlan, nowMs: number): Upstream | undefined {
-    const upstream = this.#dueTrial(resolver, nowMs)
-    if (upstream) this.#health.get(upstream)!.beginTrial(nowMs)
-    return upstream
+  targets(plan: ResolverPlan): Upstream[] {
+    this.target(plan)
+    const { targets = [], state = firstTarget } = this.#resolvers.get(plan.name) ?? {}
+    return [...targets.slice(state.current), ...targets.slice(0, state.current)].filter(each => each !== undefined)
+  }
+
+  isPreferred({ name }: ResolverPlan): boolean {
+    return this.#resolvers.get(name)?.state.current === 0
   }
 
   failover({ name }: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined {
-    const untried = this.#resolvers.get(name)?.targets.filter(each => each !== undefined && !tried.has(each)) ?? []
-    return untried.find(each => this.#serves(each)) ?? untried.find(each => each!.reaches)
-  }
-
-  /** The request's head is already edited, so it can move only between splits that change no request header. */
-  heir({ route: taken, split }: Routed, tried: ReadonlySet<Upstream>): Routed | undefined {
-    if (split?.heirs === undefined || split.requestHeaders !== undefined || isDenial(this.target(split.resolver)?.plan)) return undefined
-    const isOpen = (heir: SplitPlan) => heir.requestHeaders === undefined && !tried.has(this.target(heir.resolver)!)
-    const heir = chooseHeir(this.#heirsOf(split).filter(isOpen), Math.random())
-    return heir && { route: taken, split: heir, resolver: heir.resolver }
-  }
-
-  healthOf(upstream: Upstream): TargetHealth | undefined {
-    return this.#health.get(upstream)
+    return this.#resolvers.get(name)?.targets.find(each => each?.reaches === true && !tried.has(each))
   }
 
   close(): void {
@@ -132,68 +108,37 @@ export class ChainRouter implements Router, Watched {
 
   /** Called periodically while a resolver does not use its preferred target, so that it returns to it even without requests. */
   check(): void {
-    for (const resolver of this.#resolvers.values()) this.#updateTarget(resolver)
-    if ([...this.#resolvers.values()].every(({ state }) => state.current === 0)) sharedTimers.delete(this)
+    for (const name of this.#resolvers.keys()) this.#findBusiest(name)
+    if ([...this.#resolvers.values()].every(({ state, busiest }) => state.current === 0 && busiest === 0)) sharedTimers.delete(this)
   }
 
-  #serves(upstream: Upstream | undefined): boolean {
-    return upstream !== undefined && upstream.reaches && this.#health.get(upstream)?.standing.left === undefined
-  }
-
-  /** A denial is a decision and no fault, so its calls must not go elsewhere. */
-  #givesUpWeight({ resolver }: SplitPlan): boolean {
-    const upstream = this.target(resolver)
-    return !this.#serves(upstream) && !isDenial(upstream?.plan)
-  }
-
-  /** Returns the heirs that serve. If none does and the split cannot even be reached, those that respond at all are better than it. */
-  #heirsOf(split: SplitPlan): SplitPlan[] {
-    const heirsWhere = (test: (upstream: Upstream | undefined) => boolean) =>
-      split.heirs!.filter(({ resolver }) => test(this.target(resolver)) && !isDenial(this.target(resolver)?.plan))
-    const reaches = (upstream: Upstream | undefined) => upstream?.reaches === true
-    const serving = heirsWhere(upstream => this.#serves(upstream))
-    return serving.length > 0 || reaches(this.target(split.resolver)) ? serving : heirsWhere(reaches)
-  }
-
-  #dueTrial({ name }: ResolverPlan, nowMs: number): Upstream | undefined {
+  /** Returns the index of the target that gets most of a resolver's calls, and counts its changes. */
+  #findBusiest(name: string): number {
     const resolver = this.#resolvers.get(name)
-    if (resolver === undefined || this.#health.size === 0) return undefined
-    const { targets, state } = resolver
-    if (state.current === 0 && this.#serves(targets[0])) return undefined
-    return targets[dueTrial(this.#candidatesOf(resolver), state.current, nowMs)]
+    if (resolver === undefined || resolver.targets.length < 2) return 0
+    const { plan, targets } = resolver
+    const detour = this.moves.detour({ split: undefined, resolver: plan })
+    const [before, index] = [resolver.busiest, detour ? targets.indexOf(detour.to.upstream) : resolver.state.current]
+    resolver.busiest = index
+    if (index > 0 || resolver.state.current > 0) sharedTimers.add(this)
+    if (index !== before) this.#metrics.failovers(this.#plan.name, plan.targets[index]!, index > before ? 'over' : 'back').count += 1
+    return index
   }
 
-  #candidatesOf({ targets }: Resolver): Candidate[] {
-    return targets.map(each => ({ reaches: each?.reaches === true, standing: (each && this.#health.get(each)?.standing) ?? goodStanding }))
-  }
-
-  #updateTarget(resolver: Resolver): void {
-    if (resolver.targets.length < 2) return
-    const before = resolver.state.current
-    resolver.state = chooseTarget(resolver.state, this.#candidatesOf(resolver), performance.now())
-    const { current } = resolver.state
-    if (current > 0) sharedTimers.add(this)
-    if (current === before) return
-    this.#metrics.failovers(this.#plan.name, resolver.plan.targets[current]!, current > before ? 'over' : 'back').count += 1
-  }
-
-  #newHealth(upstream: Upstream): TargetHealth {
-    const logChange = () => {
-      const cause = health.standing.left?.cause
-      const target = shown(upstream.plan.resource)
-      const text = cause
-        ? `left the target ${target}: ${avoidanceCauses[cause]}; calls prefer the other targets, and trial calls test this one`
-        : `the target ${target} has passed its trial calls, and gets its calls back`
-      this.#log.warn({ upstream: this.#plan.name, endpoint: target, cause: cause ?? 'returned' }, text)
-    }
-    const health = new TargetHealth(() => maxFailuresOf(upstream), logChange)
-    return health
+  #reportChange(upstream: Upstream, health: TargetHealth): void {
+    const target = shown(upstream.plan.resource)
+    const cause = health.isLeft ? causeOf(health) : undefined
+    const text = cause
+      ? `left the target ${target}: ${avoidanceCauses[cause]}; calls prefer the targets that do better, and trial calls test this one`
+      : `the target ${target} has passed its trial calls, and gets its calls back`
+    this.#log.warn({ upstream: this.#plan.name, endpoint: target, cause: cause ?? 'returned' }, text)
+    this.check()
   }
 
   /** Lists the targets that would get calls if they worked. */
   #avoided(): Avoided[] {
     const nowMs = performance.now()
-    const { name: upstream, resource } = this.#plan
+    const { name: upstream, resource, routing } = this.#plan
     const found = new Map<string, Avoided>()
     const add = (id: string, cause: Avoided['cause'], nextTrialMs?: number) => {
       const target = resource.chain.targets[id]
@@ -202,29 +147,17 @@ export class ChainRouter implements Router, Watched {
       const to = { service: target.service, peer: target.peer ?? '', partition }
       found.set(id, { upstream, target: to, name: targetName(resource.chain, id), cause, nextTrialMs })
     }
-    const inherited = new Set(
-      this.#splits.filter(split => this.#givesUpWeight(split) && this.#heirsOf(split).length > 0).map(split => split.resolver),
+    const legs = routing.routes.flatMap(({ next }): Leg[] =>
+      next.kind === 'split' ? next.splits.map(split => ({ split, resolver: split.resolver })) : [{ split: undefined, resolver: next }],
     )
-    for (const resolver of inherited) if (!this.target(resolver)?.reaches) add(resolver.targets[0]!, 'unavailable')
-    for (const resolver of this.#health.size > 0 ? this.#resolvers.values() : []) {
-      this.#updateTarget(resolver)
-      const { plan, state } = resolver
-      const candidates = this.#candidatesOf(resolver)
-      for (const [at, { standing }] of candidates.entries()) {
-        // If all targets are left, the current one still gets the calls.
-        if (!isMissed(candidates, at, state.current) || (at === state.current && !inherited.has(plan))) continue
-        add(plan.targets[at]!, standing.left!.cause, Math.max(0, standing.left!.trialAtMs - nowMs))
-      }
+    for (const leg of legs) {
+      const detour = this.moves.detour(leg)
+      if (detour === undefined) continue
+      if (!this.target(leg.resolver)?.reaches) add(leg.resolver.targets[0]!, 'unavailable')
+      for (const { resolver, upstream: left, health } of detour.left)
+        add(resolver.targets[this.#resolvers.get(resolver.name)!.targets.indexOf(left)]!, causeOf(health), health.nextTrialMs(nowMs))
     }
     return [...found.values()]
-  }
-
-  /** The index of the current target, for the gauge. Health is checked first, because there may have been no request since it changed. */
-  #currentTarget(name: string): number {
-    const resolver = this.#resolvers.get(name)
-    if (resolver === undefined) return 0
-    this.#updateTarget(resolver)
-    return resolver.state.current
   }
 
   #forget(name: string): void {
@@ -237,6 +170,6 @@ export class ChainRouter implements Router, Watched {
   }
 }
 
-function maxFailuresOf({ plan }: Upstream): number {
-  return failuresToLeave(plan.outlier, plan.instances ?? plan.picker.size)
+function causeOf({ lastFailure }: TargetHealth): 'unanswered' | 'errors' {
+  return lastFailure === 'unanswered' ? 'unanswered' : 'errors'
 }

@@ -4,21 +4,22 @@
  * it.
  */
 import type { CookieHead } from '../../mesh/match/cookie-rewrite.ts'
-import { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
-import { isUnavailable } from '../../mesh/balance/target-health.ts'
+import type { CallResult } from '../../mesh/balance/call-result.ts'
+import { mix } from '../../mesh/balance/hash.ts'
+import { RequestAttempts, streamMs, type AttemptRouting } from '../../mesh/balance/request-attempts.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Hashable } from '../../mesh/balance/request-hash.ts'
+import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import { isRefusal, type UpstreamProblem } from '../../mesh/plan/plan.ts'
 import type { RouteFacts, HttpFacts } from '../../mesh/match/http-facts.ts'
 import { hostOfRoute, rewritten, type RequestLimits } from '../../mesh/routing/routing.ts'
 import type { ConnectFailure, Outcome, Refused } from '../http1/request-handler.ts'
-import { limitHeader } from '../http1/limit-mark.ts'
 import { xfccHeader } from '../identity/xfcc.ts'
 import { failureText, timeoutCause, type FailureLog, type TimeSettings } from '../telemetry/failure-log.ts'
 import { recordRequest, type RequestTallies } from '../telemetry/metrics.ts'
 import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import type { Upstream } from '../upstream/upstream.ts'
+import type { Candidate, Leg, RoutedCall } from './call-moves.ts'
 import type { PageGuard } from './foreign-page.ts'
 import type { Routed, Router } from './router.ts'
 import { isUnreached } from '../telemetry/call-facts.ts'
@@ -30,11 +31,9 @@ export const unrouted: Refused = { ok: false, status: 404, body: '', reason: 'no
 const appUnreached: ConnectFailure = { reset: 'remote connection failure' }
 const appUnreachable: Cause = { reason: 'app-unreachable', detail: 'the sidecar of the server cannot reach its app' }
 export const noUpstream: ConnectFailure = { reset: 'no healthy upstream', status: 503, body: 'no healthy upstream' }
-/** The outcome recorded for a target when the request fails over to another one. */
-const failedOver = { status: 503, source: 'upstream', grpcStatus: -1 } as const
 const settings: TimeSettings = {
   request: 'RequestTimeout of its service-router or service-resolver',
-  attempt: 'perTryMs of its retry limits',
+  attempt: 'PerTryTimeout of its service-router',
   idle: 'IdleTimeout of its service-router',
 }
 const edgeSettings: TimeSettings = {
@@ -44,6 +43,8 @@ const edgeSettings: TimeSettings = {
 }
 /** Delay of a retry after a broken stream. By then it is known which other connections to the instance broke with it. */
 const retryAfterMs = 10
+/** The methods that are repeated after a failed trial, if the request has no body. */
+const readMethods = new Set(['GET', 'HEAD', 'OPTIONS'])
 
 /**
  * Returns 403 for a call that no import allows, or to a service that the peer no longer shares. Returns 503, which clients retry, while the
@@ -127,7 +128,7 @@ export type Acquire<S extends { stream: unknown }> = (upstream: Upstream, attemp
 type MaybePromise<S> = S | ConnectFailure | Promise<S | ConnectFailure>
 
 /** Reused for all requests of an HTTP/1.1 connection; HTTP/2 makes one for each request. */
-export class OutboundRequest<S extends { stream: unknown }> {
+export class OutboundRequest<S extends { stream: unknown }> implements AttemptRouting, RoutedCall {
   readonly attempts = new RequestAttempts()
   /** The target of the current or last attempt. */
   upstream: Upstream | undefined
@@ -137,10 +138,14 @@ export class OutboundRequest<S extends { stream: unknown }> {
   readonly record: RequestRecord
   /** A sidecar has reported that it cannot reach its app. */
   private wasAppUnreached = false
-  /** How the response has begun, if it has. A response that only reports a limit is good, because its target works. */
-  private response: 'good' | 'limited' | 'unavailable' | undefined
   private router: Router | undefined
   private routed: Routed | undefined
+  /** The target that `routed` leads to by health checks and reachability. */
+  private home: Upstream | undefined
+  /** The leg of `upstream`. It differs from `routed` if the request has moved to another split. */
+  private leg: Leg | undefined
+  private knownPoint: number | undefined
+  private streamTimer: NodeJS.Timeout | undefined
   /** The Host that the client sent. Set only if the route has replaced it. */
   private askedHost: string | undefined
   private head: OutboundHead | undefined
@@ -160,11 +165,41 @@ export class OutboundRequest<S extends { stream: unknown }> {
     return this.routed !== undefined && this.router!.target(this.routed.resolver)?.reaches === true
   }
 
+  get hasWorkingTarget(): boolean {
+    return this.workingTarget() !== undefined
+  }
+
+  get configured(): Leg {
+    return this.routed!
+  }
+
+  /** A hashed request has the same point as the others of its user. It is computed only while calls move. */
+  get point(): number {
+    if (this.knownPoint !== undefined) return this.knownPoint
+    const affinity: Affinity = { hash: undefined, setCookie: '' }
+    this.home?.plan.hash?.of(this.head!, this.client.address, affinity)
+    return (this.knownPoint = affinity.hash === undefined ? Math.random() : mix(affinity.hash) / 2 ** 32)
+  }
+
+  get isRepeatable(): boolean {
+    const head = this.head!
+    return readMethods.has(head.method) && (head.get('content-length') ?? '0') === '0' && head.get('transfer-encoding') === undefined
+  }
+
+  admits(upstream: Upstream): boolean {
+    return (this.guardRefusal(upstream) ?? this.pageRefusal(upstream)) === undefined
+  }
+
+  ended(result: CallResult): void {
+    const { upstream, attempts } = this
+    const { begunMs, respondedMs } = attempts
+    this.router!.moves?.record(this, upstream!, { result, isMoved: upstream !== this.home, begunMs, respondedMs })
+  }
+
   /** Routes a request and edits its head as its route says. Returns the refusal, if any. */
   open(head: OutboundHead & RecordedHead, startedMs: number): Refused | undefined {
     this.record.begin(head, startedMs)
     this.wasAppUnreached = false
-    this.response = undefined
     const refused = this.route(head)
     this.record.trace()
     return refused
@@ -175,7 +210,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
     head.remove(xfccHeader)
     const { xfcc } = this.client
     if (xfcc !== undefined) head.append(xfccHeader, xfcc)
-    this.routed = this.upstream = undefined
+    this.routed = this.upstream = this.knownPoint = undefined
     const { admission } = this.options
     const refused = admission?.admit(head)
     if (refused !== undefined) return refused
@@ -183,19 +218,24 @@ export class OutboundRequest<S extends { stream: unknown }> {
     const routed = router.route(head)
     this.routed = routed
     if (routed === undefined) return unrouted
-    const { route, split } = routed
+    const { route } = routed
     this.router = router
     this.head = head
     const limits = admission?.limits
-    this.attempts.begin(limits?.retry ?? route.retry)
-    const upstream = router.takeTrial?.(routed.resolver, this.record.begunMs) ?? router.target(routed.resolver)
+    const { begunMs } = this.record
+    this.attempts.begin(limits?.retry ?? route.retry, begunMs)
     this.sent = this.client.guard?.capture(head)
+    this.home = router.target(routed.resolver)
+    const moved = router.moves?.place(this, begunMs)
+    const upstream = moved?.upstream ?? this.home
+    const { split } = (this.leg = moved ?? routed)
     const withheld = this.pageRefusal(upstream) ?? refusalOf(upstream?.plan.problem) ?? this.guardRefusal(upstream)
     if (withheld !== undefined) {
       this.upstream = upstream
       return withheld
     }
     if (upstream !== undefined && !this.reserveAt(upstream)) return tooMany
+    if (upstream !== undefined && router.moves?.healthOf(upstream).isLeft) this.attempts.isTrial = this.isRepeatable
     this.attempts.timeoutMs = limits?.timeoutMs ?? route.timeoutMs ?? upstream?.plan.resource.requestTimeoutMs
     this.attempts.waitsLong = upstream?.plan.resource.waitsLong === true
     this.attempts.idleTimeoutMs = limits?.idleTimeoutMs ?? route.idleTimeoutMs
@@ -241,10 +281,10 @@ export class OutboundRequest<S extends { stream: unknown }> {
 
   editResponse(head: CookieHead & { readonly status: number }): void {
     this.record.responded(head)
-    this.reportResponse(head)
+    this.watchStream()
     const shareEnd = this.upstream?.plan.resource.shareEnd
     if (shareEnd !== undefined && head.status === 403) head.append('x-isthmus-share', shareEnd)
-    const { route, split } = this.routed!
+    const [{ route }, { split }] = [this.routed!, this.leg!]
     if (this.askedHost !== undefined) restoreHost(head, hostOfRoute(route, split)!, this.askedHost)
     if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head, this.client.address)
     if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head, this.client.address)
@@ -252,39 +292,11 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if (this.attempts.setCookie !== '') head.append('set-cookie', this.attempts.setCookie)
   }
 
-  /** Tells outlier detection and the router that a response has begun. */
-  private reportResponse(head: CookieHead & { readonly status: number }): void {
-    const { attempts, record, upstream } = this
-    if (upstream === undefined || attempts.endpoint === undefined) return
-    const { begunMs, respondedMs } = record
-    upstream.limits.responded(attempts.endpoint, respondedMs)
-    // A gRPC call that fails before its first message has its status in the head.
-    const grpcStatus = upstream.plan.resource.protocol === 'http' ? -1 : Number(head.get('grpc-status') ?? -1)
-    if (!isUnavailable(head.status, grpcStatus)) this.response = 'good'
-    else {
-      if (attempts.connection?.own !== true) head.remove(limitHeader)
-      this.response = head.get(limitHeader) === undefined ? 'unavailable' : 'limited'
-    }
-    const health = this.router!.healthOf?.(upstream)
-    if (this.response !== 'unavailable') health?.responded(begunMs, respondedMs)
-    else health?.failed(head.status === 504 ? 'unanswered' : 'errors', begunMs, respondedMs)
-  }
-
-  /** Tells outlier detection and the router how a request has ended that an endpoint has received. */
-  private reportEnd({ source, reason, grpcStatus, durationMs }: Outcome): void {
-    const { attempts, upstream, response } = this
-    if (upstream === undefined || !attempts.isConnected || source === 'internal' || response === 'unavailable') return
-    if (response === undefined && reason === 'upstream-reset' && attempts.connection?.resetsToRefuse) return
-    const { begunMs } = this.record
-    const nowMs = begunMs + durationMs
-    const health = this.router!.healthOf?.(upstream)
-    if (source === 'downstream') {
-      if (response !== undefined || reason !== 'client-abort' || !attempts.isComplete) return
-      upstream.limits.abandoned(attempts.endpoint!, attempts.connection, begunMs, nowMs)
-      health?.abandoned(begunMs, nowMs)
-    } else if (response === undefined) health?.failed(reason === 'timeout' ? 'unanswered' : 'errors', begunMs, nowMs)
-    else if (response === 'good' && (source === 'upstream' || isUnavailable(0, grpcStatus))) health?.broke(begunMs, nowMs)
-    else health?.completed(begunMs, nowMs)
+  /** A stream may never end. If its target's health is in doubt, the stream therefore counts as a success once it has lasted for a while. */
+  private watchStream(): void {
+    const { upstream, attempts } = this
+    if (upstream !== undefined && this.router!.moves?.healthOf(upstream).isInDoubt && attempts.isStream && !attempts.timeoutMs)
+      this.streamTimer = setTimeout(() => this.ended('good'), streamMs).unref()
   }
 
   finished(outcome: Outcome): void {
@@ -302,21 +314,17 @@ export class OutboundRequest<S extends { stream: unknown }> {
     if ((outcome.source === 'upstream' || outcome.source === 'internal') && name !== '') {
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
-    this.reportEnd(outcome)
     if (upstream?.served) recordRequest(upstream.served, outcome)
-    this.tried = this.routed = this.head = this.sent = undefined
     this.attempts.end(outcome)
+    if (this.streamTimer !== undefined) clearTimeout(this.streamTimer)
+    this.tried = this.routed = this.head = this.sent = this.streamTimer = undefined
     recordRequest(this.options.requests, outcome)
   }
 
-  /**
-   * Retries at the target that the resolver prefers now. That may be a different target, because the failure that broke the stream may also
-   * have made the previous target unusable.
-   */
+  /** The failure that broke the stream may also have made the target unreachable. The retry then goes to any other one. */
   private retry(): MaybePromise<S> {
-    const upstream = this.router!.target(this.routed!.resolver)
-    if (upstream !== undefined && upstream !== this.upstream && !this.switchTarget(upstream)) return overflow
-    return this.acquireStream(true)
+    const next = this.attempts.leavesTarget ? this.workingTarget() : this.upstream!.reaches ? undefined : this.reachableTarget()
+    return next === undefined || this.switchTarget(next) ? this.acquireStream(true) : overflow
   }
 
   private acquireStream(fresh: boolean): MaybePromise<S> {
@@ -331,9 +339,7 @@ export class OutboundRequest<S extends { stream: unknown }> {
   /** Repeats a request that reached no app: at another endpoint of the same target, or at the next target. */
   private failover(): MaybePromise<S> {
     this.wasAppUnreached = true
-    const upstream = this.router!.target(this.routed!.resolver)
-    if (upstream === undefined || !upstream.reaches) return this.nextTarget(appUnreached)
-    if (upstream !== this.upstream && !this.switchTarget(upstream)) return overflow
+    if (!this.upstream!.reaches) return this.nextTarget(appUnreached)
     this.attempts.isFailover = false
     return this.acquireStream(false)
   }
@@ -345,19 +351,29 @@ export class OutboundRequest<S extends { stream: unknown }> {
 
   /** Fails over to the next target, or to another split. Without one, the failure is returned. Safe for any method, because nothing was sent. */
   private nextTarget(failure: ConnectFailure): MaybePromise<S> {
-    const tried = (this.tried ??= new Set())
-    if (this.upstream !== undefined) tried.add(this.upstream)
-    let next = this.router!.failover(this.routed!.resolver, tried)
-    const heir = next === undefined ? this.router!.heir?.(this.routed!, tried) : undefined
-    if (heir !== undefined) next = this.router!.target((this.routed = heir).resolver)
+    const next = this.reachableTarget()
     if (next === undefined) return failure
     return this.switchTarget(next) ? this.acquireStream(false) : overflow
   }
 
-  /** Releases what the request reserved at the previous target, and reserves a place at the next one. False if that target is at its limit. */
-  private switchTarget(next: Upstream): boolean {
-    this.attempts.end(failedOver)
-    return this.reserveAt(next)
+  private workingTarget(): Candidate | undefined {
+    return this.router!.moves?.working(this, { split: this.leg!.split, upstream: this.upstream! }, this.tried)
+  }
+
+  private reachableTarget(): Candidate | undefined {
+    return this.router!.moves?.reachable(this, this.leg!.split, this.markTried())
+  }
+
+  private markTried(): ReadonlySet<Upstream> {
+    this.tried ??= new Set()
+    return this.upstream === undefined ? this.tried : this.tried.add(this.upstream)
+  }
+
+  /** Moves the request to another target. False if that target is at its limit. */
+  private switchTarget(next: Candidate): boolean {
+    this.markTried()
+    this.leg = next
+    return this.reserveAt(next.upstream)
   }
 
   /** Reserves a place for the request at a target. False if its limit on concurrent requests is reached. */

@@ -422,7 +422,7 @@ export class Outbound {
     const unreachable = (record: RequestRecord) => {
       const isOverflow = record.cause?.reason === 'overflow'
       const why = isOverflow
-        ? 'its connection limit is reached; raise MaxConnections'
+        ? "a connection limit is reached; raise the caller's MaxConnections, or the service's MaxInboundConnections or quota"
         : record.upstream?.problem && refusalOf(record.upstream.problem)
           ? record.upstream.problem.text
           : 'no endpoint was reached; "isthmus why" shows the cause'

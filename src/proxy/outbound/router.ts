@@ -1,14 +1,12 @@
 /** Chooses the upstream for each request: the single upstream of the name that the app called, or a target of that name's discovery chain. */
-import type { TargetHealth } from '../../mesh/balance/target-health.ts'
-import { plainRoute, type SplitPlan, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
+import { plainRoute, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import type { Upstream } from '../upstream/upstream.ts'
+import type { CallMoves, Leg } from './call-moves.ts'
 
 /** The route, split and resolver that apply to a request. */
-export interface Routed {
+export interface Routed extends Leg {
   route: RoutePlan
-  split: SplitPlan | undefined
-  resolver: ResolverPlan
 }
 
 export interface Router {
@@ -16,16 +14,12 @@ export interface Router {
   readonly maxRequests: number
   /** Selects the route, split and resolver for a request. Undefined when no route matches. */
   route(facts: RouteFacts): Routed | undefined
-  /** The target in use. Undefined if none can be reached. */
+  /** The target in use, by health checks and reachability. */
   target(resolver: ResolverPlan): Upstream | undefined
-  /** The next reachable target, in order of preference, that was not tried yet. */
+  /** The next reachable target for a TCP connection, in order of preference, that was not tried yet. */
   failover(resolver: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined
-  /** Returns a left target whose trial is due, and records that the trial begins. The caller must send its request there. */
-  takeTrial?(resolver: ResolverPlan, nowMs: number): Upstream | undefined
-  /** Returns another split for a request that no target of its own split has accepted. */
-  heir?(routed: Routed, tried: ReadonlySet<Upstream>): Routed | undefined
-  /** Returns where to report how the calls to a target end. Undefined if they have nowhere else to go. */
-  healthOf?(upstream: Upstream): TargetHealth | undefined
+  /** Moves requests to other targets and splits. Absent if the name has only one upstream. */
+  readonly moves?: CallMoves
 }
 
 const onlyResolver: ResolverPlan = { kind: 'resolver', entry: '', name: '', targets: [] }

@@ -5,7 +5,7 @@
 import { randomBytes } from 'node:crypto'
 import { hostname } from 'node:os'
 import { visible } from '../../lib/text/escaped-text.ts'
-import { isServerError } from '../../mesh/balance/request-attempts.ts'
+import { isServerError } from '../../mesh/balance/call-result.ts'
 import { textOf } from '../../mesh/match/text.ts'
 import { addressParts, type CallFacts } from '../../mesh/telemetry/request-facts.ts'
 import { parseTraceparent, readB3, writeContext, type TraceContext } from '../../mesh/telemetry/trace-context.ts'

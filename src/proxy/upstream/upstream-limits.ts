@@ -1,18 +1,20 @@
 /** Limits of one upstream: circuit breaker thresholds, the retry budget and the ejection of endpoints, with their metrics and log lines. */
 import { hostPort } from '../../lib/net/address.ts'
 import type { Logger } from '../../lib/log.ts'
+import { isLimit, isServerFault, type CallResult } from '../../mesh/balance/call-result.ts'
 import { Circuit } from '../../mesh/balance/circuit.ts'
+import { ErrorSpread } from '../../mesh/balance/error-spread.ts'
 import { Outlier, type EjectionCause } from '../../mesh/balance/outlier.ts'
 import { PeerInstances } from '../../mesh/balance/peer-instances.ts'
 import { Silence } from '../../mesh/balance/silence.ts'
 import { avoidanceCauses } from '../../mesh/failures/avoidance.ts'
-import type { AttemptConnection, UpstreamShare } from '../../mesh/balance/request-attempts.ts'
+import type { AttemptConnection, EndedAttempt, UpstreamShare } from '../../mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../mesh/balance/retry-budget.ts'
 import type { UpstreamPlan } from '../../mesh/plan/plan.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import { addressOf, isBehindGateways, type Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { ConnectFailure, Refused } from '../http1/request-handler.ts'
-import { limitFields } from '../http1/limit-mark.ts'
+import { limitFields } from '../../mesh/config/header-names.ts'
 import { resetText } from '../http1/writer.ts'
 import type { CircuitLimit, ProxyMetrics, RetryOutcome, Tally } from '../telemetry/metrics.ts'
 import { EndpointLog } from './endpoint-log.ts'
@@ -43,6 +45,10 @@ export class UpstreamLimits implements UpstreamShare {
   readonly #report: ProxyMetrics['limits']
   /** By the ID of an endpoint, or the key of a peer's instance. */
   readonly #silences = new Map<string, Silence>()
+  /** An instance is known by its ID, or by the connection to it if a gateway has chosen it. */
+  readonly #spread = new ErrorSpread<string | AttemptConnection>()
+  /** The hash of the last request that got an error. */
+  #erringHash: number | undefined
   #plan: UpstreamPlan
 
   constructor(plan: UpstreamPlan, metrics: ProxyMetrics, logger: Logger | undefined) {
@@ -93,6 +99,12 @@ export class UpstreamLimits implements UpstreamShare {
     return this.outlier.ejected + (this.instances?.outlier.ejected ?? 0)
   }
 
+  get usableInstances(): number {
+    const { instances, picker, resource } = this.#plan
+    if (this.instances) return this.instances.endpoints.length - this.instances.outlier.ejected
+    return isBehindGateways(resource) ? (instances ?? 1) : picker.size - this.outlier.ejected
+  }
+
   over(limit: CircuitLimit): ConnectFailure {
     this.#overflows[limit].count += 1
     const { resource, limits } = this.#plan
@@ -118,19 +130,36 @@ export class UpstreamLimits implements UpstreamShare {
     outlier.reached(addressOf(endpoint))
   }
 
-  /** Records that a response has begun, whatever its status. */
-  responded(endpoint: Endpoint, nowMs: number): void {
-    this.#silenceOf(endpoint).responded(nowMs)
+  ended({ endpoint, connection, hash, respondedMs }: EndedAttempt, result: CallResult): boolean {
+    const { resource, instances = 1 } = this.#plan
+    const instance = endpoint!.keyed?.instance
+    const key = instance?.id ?? (instances > 1 && connection ? connection : endpoint!.id)
+    // An explicit PassiveHealthCheck counts by the status alone, as in Consul.
+    const isExplicit = resource.passiveHealthCheck !== undefined
+    if (isLimit(result) && !isExplicit) return true
+    if (!isServerFault(result)) {
+      this.#spread.served(key, respondedMs)
+      this.#answered(endpoint!, connection)
+      return true
+    }
+    const wasEjected = instance ? this.instances?.outlier.avoids(instance) : !isBehindGateways(resource) && this.outlier.avoids(endpoint!)
+    if (result === 'error' || result === 'broken') this.#spread.erred(key, respondedMs)
+    const isExcused = result === 'error' && !isExplicit && isBehindGateways(resource) && this.#followsRequests(hash)
+    if (!isExcused) this.#erred(endpoint!, connection)
+    return !wasEjected && !(result === 'broken' && this.#spread.isConfined)
   }
 
-  /** Records that a caller has given up on a request without a response. That counts as an error if the instance answers nothing. */
-  abandoned(endpoint: Endpoint, connection: AttemptConnection | undefined, begunMs: number, nowMs: number): void {
-    if (this.#silenceOf(endpoint).abandoned(begunMs, nowMs)) this.erred(endpoint, connection)
+  /** True if an error is probably caused by its request: the same user has had the last one, or most instances return errors. */
+  #followsRequests(hash: number | undefined): boolean {
+    const isSameUser = hash !== undefined && hash === this.#erringHash
+    this.#erringHash = hash
+    return isSameUser || this.#spread.isWidespread
   }
 
-  answered(endpoint: Endpoint): void {
+  #answered(endpoint: Endpoint, connection: AttemptConnection | undefined): void {
     this.outlier.answered(endpoint)
     if (endpoint.keyed) this.instances?.outlier.answered(endpoint.keyed.instance)
+    if (connection !== undefined) connection.failures = 0
   }
 
   stalled(endpoint: Endpoint): void {
@@ -161,7 +190,7 @@ export class UpstreamLimits implements UpstreamShare {
    * Records a server error for outlier detection. If a gateway has chosen the instance, the connection that leads to it is ejected in its
    * place.
    */
-  erred(endpoint: Endpoint, connection: AttemptConnection | undefined): void {
+  #erred(endpoint: Endpoint, connection: AttemptConnection | undefined): void {
     const { outlier, instances = 1 } = this.#plan
     const instance = endpoint.keyed?.instance
     if (instance && this.instances?.outlier.erred(instance)) this.#ejectedInstance(instance, 'responses')
@@ -170,7 +199,7 @@ export class UpstreamLimits implements UpstreamShare {
     else if (ejectsConnection) this.#ejected(endpoint, 'responses', undefined, 'an instance behind the gateway')
   }
 
-  #silenceOf(endpoint: Endpoint): Silence {
+  silenceOf(endpoint: Endpoint): Silence {
     const { id } = endpoint.keyed?.instance ?? endpoint
     let silence = this.#silences.get(id)
     if (silence === undefined) this.#silences.set(id, (silence = new Silence()))

@@ -48,7 +48,7 @@ await t.test('a left target is named, and its calls count for the peer that serv
   await until('the local instance serves', async () => (await served(ports.own)).every(each => each === 'local'))
   statuses['local'] = 503
   const left =
-    /Calls from web to api have left api \(consecutive calls ended in 502, .*; (?:next trial in \d+s|the next call is a trial)\), and go to api@west/
+    /Calls from web to api have left api \(too many calls ended in 502, .*; (?:next trial in \d+s|the next call is a trial)\), and go to api@west/
   for (const command of [['status'], ['top', '--once'], ['why', 'web', 'api']])
     t.ok(await shows(ports.own, left, ...command), command.join(' '))
   t.notMatch((await east.cli('status')).stdout, 'fail at api@west', 'the errors are not blamed on the peer')

@@ -1,107 +1,173 @@
 // Whether a request is sent again, by how its attempt ended, and that what it began at its upstream is ended once.
 import t from 'tap'
+import type { CallResult } from '../../../src/mesh/balance/call-result.ts'
 import { Circuit } from '../../../src/mesh/balance/circuit.ts'
 import { defaultCircuitLimits, RetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
 import {
   attemptLimits,
   RequestAttempts,
   type AttemptEnd,
+  type AttemptOutcome,
   type UpstreamShare,
   type AttemptConnection,
 } from '../../../src/mesh/balance/request-attempts.ts'
 import { RetryBudget } from '../../../src/mesh/balance/retry-budget.ts'
 import { RoundRobin } from '../../../src/mesh/balance/round-robin.ts'
+import { Silence } from '../../../src/mesh/balance/silence.ts'
 
 const endpoint = { id: 'e', address: '127.0.0.1', port: 1, weight: 1, healthy: true }
 
-function upstream(more: Partial<RetryLimits> = {}) {
+function upstream(more: Partial<RetryLimits> = {}, usableInstances = 1) {
   const retry = RetryLimits.parse(more)
-  const erred: string[] = []
+  const results: CallResult[] = []
   const share: UpstreamShare = {
     circuit: new Circuit(defaultCircuitLimits),
     budget: new RetryBudget(retry),
-    answered: () => {},
     retries: { ok: { count: 0 }, failed: { count: 0 }, 'over-budget': { count: 0 } },
-    plan: { picker: new RoundRobin([endpoint]), retry },
+    plan: { picker: new RoundRobin([endpoint]), retry, resource: { protocol: 'grpc' } },
+    usableInstances,
+    silenceOf: () => new Silence(),
     unreached: () => {},
-    erred: ({ id }) => void erred.push(id),
+    ended: (_, result) => results.push(result) > 0,
   }
-  return { share, erred }
+  return { share, results }
 }
 
 function begun(share: UpstreamShare): RequestAttempts {
   const attempts = new RequestAttempts()
-  attempts.begin()
+  attempts.begin(undefined, performance.now())
   attempts.enter(share)
-  attempts.connected(endpoint, attempts.attemptId)
+  attempts.routing = { hasReachableTarget: true, hasWorkingTarget: true, ended: () => {} }
+  connect(attempts)
   return attempts
 }
 
-const ok = { status: 200, source: 'app', grpcStatus: -1 } as const
+function connect(attempts: RequestAttempts): void {
+  attempts.connected(endpoint, attempts.attemptId, { own: true, nowMs: () => 0 } as AttemptConnection)
+}
 
-t.test('what may be sent again, by how the attempt ended', async t => {
-  const table: [AttemptEnd, { isSafe: boolean; isWhole: boolean }, boolean][] = [
+function respond(attempts: RequestAttempts, status: number, fields: Record<string, string> = {}): boolean {
+  return attempts.responded({ status, get: name => fields[name], remove: name => void delete fields[name] })
+}
+
+/** Returns true if a POST with this response is retried. */
+function retries(attempts: RequestAttempts, status: number, fields?: Record<string, string>): boolean {
+  const isRetried = respond(attempts, status, fields) && attempts.retryAfter('status', false, true)
+  if (isRetried) connect(attempts)
+  return isRetried
+}
+
+const ok = { source: 'app', reason: 'ok', grpcStatus: -1 } as const
+
+t.test('a request without a response is sent again only if that is safe, or the route says so', async t => {
+  const table: [AttemptEnd, { isSafe: boolean; isWhole: boolean; onNoResponse?: true }, boolean][] = [
     ['broken', { isSafe: true, isWhole: true }, true],
     ['broken', { isSafe: false, isWhole: true }, false],
-    ['status', { isSafe: false, isWhole: true }, false],
+    ['broken', { isSafe: false, isWhole: true, onNoResponse: true }, true],
+    ['broken', { isSafe: false, isWhole: false, onNoResponse: true }, false],
+    ['timeout', { isSafe: true, isWhole: true }, true],
     ['timeout', { isSafe: false, isWhole: true }, false],
-    ['grpc-status', { isSafe: false, isWhole: true }, true],
-    ['grpc-status', { isSafe: false, isWhole: false }, false],
+    ['timeout', { isSafe: false, isWhole: true, onNoResponse: true }, true],
     ['refused', { isSafe: false, isWhole: true }, true],
     ['refused', { isSafe: false, isWhole: false }, false],
     ['draining', { isSafe: false, isWhole: true }, true],
     ['draining', { isSafe: false, isWhole: false }, false],
   ]
-  for (const [end, { isSafe, isWhole }, again] of table) {
-    t.equal(begun(upstream().share).retryAfter(end, isSafe, isWhole), again, `${end}, safe ${isSafe}, whole ${isWhole}`)
+  for (const [end, request, again] of table) {
+    const { isSafe, isWhole, onNoResponse = false } = request
+    const attempts = begun(upstream({ onNoResponse, statuses: [503] }).share)
+    t.equal(attempts.retryAfter(end, isSafe, isWhole), again, `${end}, ${JSON.stringify(request)}`)
   }
 })
 
+t.test('a listed status is retried whatever the method, while the body is buffered', async t => {
+  const listing = () => begun(upstream({ statuses: [503], grpcStatuses: [14] }).share)
+  t.ok(retries(listing(), 503), 'an HTTP status')
+  t.ok(retries(listing(), 200, { 'grpc-status': '14' }), 'a gRPC status')
+  t.notOk(retries(listing(), 502), 'no other status')
+  const large = listing()
+  t.notOk(respond(large, 503) && large.retryAfter('status', false, false), 'not without its body')
+})
+
 t.test('there are as many attempts as the limits say, and a failover is no retry', async t => {
-  const attempts = begun(upstream({ retries: 3, budgetMinimum: 9 }).share)
-  let retries = 0
-  while (attempts.retryAfter('status', true, true)) retries += 1
-  t.equal(retries, 3)
+  const attempts = begun(upstream({ retries: 3, statuses: [503] }).share)
+  let count = 0
+  while (retries(attempts, 503)) count += 1
+  t.equal(count, 3)
   let failovers = 0
   while (attempts.failoverAfterUnreached(true, true)) failovers += 1
   t.equal(failovers, attemptLimits.failovers)
   t.ok(attempts.isFailover)
 })
 
+t.test('a retry leaves its target once all instances were tried, but not after a limit or an idle connection', async t => {
+  const limits = { retries: 3, statuses: [429, 503] }
+  const two = begun(upstream(limits, 2).share)
+  const leaves = (attempts: RequestAttempts, status: number, fields?: Record<string, string>) =>
+    retries(attempts, status, fields) && attempts.leavesTarget
+  t.strictSame([leaves(two, 503), leaves(two, 503)], [false, true], 'the second retry leaves a target with two instances')
+  t.notOk(leaves(begun(upstream(limits).share), 429), 'a retry stays after a quota')
+  t.notOk(leaves(begun(upstream(limits).share), 503, { 'x-isthmus-overloaded': 'true' }), 'and after a circuit breaker')
+  const broken = begun(upstream().share)
+  t.strictSame([broken.retryAfter('broken', true, true), broken.leavesTarget], [true, false], 'an automatic retry stays')
+})
+
+t.test("the retries of later proxies count against the route's", async t => {
+  const attempts = begun(upstream({ retries: 3, statuses: [503] }, 9).share)
+  t.ok(retries(attempts, 503, { 'x-isthmus-retries': '1' }), 'one retry there and one here')
+  t.notOk(retries(attempts, 503, { 'x-isthmus-retries': '1' }), 'another there is the third')
+  const spent = begun(upstream({ retries: 3, statuses: [503] }, 9).share)
+  t.strictSame([retries(spent, 503, { 'x-isthmus-retries': '3' }), spent.leavesTarget], [true, true], 'the first may still go elsewhere')
+  t.notOk(retries(spent, 503), 'but no second one')
+})
+
 t.test('the first retry after a broken connection is free, every other is charged to the budget', async t => {
-  const { share } = upstream({ retries: 9, budgetMinimum: 0, budgetPercent: 0 })
+  const { share } = upstream({ retries: 9, statuses: [503], budgetMinimum: 0, budgetPercent: 0 })
   const attempts = begun(share)
   t.ok(attempts.retryAfter('broken', true, true))
   t.notOk(attempts.retryAfter('broken', true, true))
-  t.notOk(begun(share).retryAfter('status', true, true))
+  t.notOk(retries(begun(share), 503))
   t.equal(share.retries['over-budget'].count, 2)
 })
 
-t.test('every count is ended once, and a failure is told of its endpoint once', async t => {
-  const { share, erred } = upstream({ statuses: [503], budgetMinimum: 1 })
-  const attempts = begun(share)
-  t.ok(attempts.retryAfter('status', true, true))
-  t.same(share.circuit.requests, 1, 'a retried request counts once')
-  t.same(share.budget.retrying, 1, 'its retry is charged to the budget')
-  attempts.end({ ...ok, status: 503, source: 'upstream' })
+t.test('every count is ended once, also if the request moves, and each attempt has one result', async t => {
+  const [first, next] = [upstream({ statuses: [503], budgetMinimum: 1 }), upstream()]
+  const attempts = begun(first.share)
+  t.ok(respond(attempts, 503) && attempts.retryAfter('status', true, true))
+  t.same(first.share.circuit.requests, 1, 'a retried request counts once')
+  attempts.enter(next.share)
+  t.same([first.share.circuit.requests, next.share.circuit.requests], [0, 1], 'it counts only at its present target')
+  t.same(first.share.budget.retrying, 1, 'its retry stays charged to the budget')
+  attempts.end({ ...ok, source: 'upstream' })
   attempts.end(ok)
-  t.same(share.circuit.requests, 0, 'the request is released')
-  t.same(share.budget.retrying, 0, 'the retry budget is released')
-  t.same(share.retries.failed.count, 1, 'one retry has failed')
-  t.same(erred, ['e'], "the endpoint's error is reported once")
+  t.same(next.share.circuit.requests, 0, 'the request is released')
+  t.same(first.share.budget.retrying, 0, 'the retry budget is released')
+  t.same(next.share.retries.failed.count, 1, 'one retry has failed')
+  t.same([first.results, next.results], [['unavailable'], []], 'an attempt without a connection has no result')
 })
 
-t.test('a gRPC status that stands for a server error counts as one', async t => {
-  for (const [grpcStatus, errs] of [
-    [0, false],
-    [5, false],
-    [14, true],
-    [2, true],
-  ] as const) {
-    const { share, erred } = upstream()
-    begun(share).end({ ...ok, grpcStatus })
-    t.equal(erred.length === 1, errs, `grpc-status ${grpcStatus}`)
+t.test('an attempt is classified by its head and its end', async t => {
+  const resultOf = (head: [number, Record<string, string>?] | undefined, outcome: Partial<AttemptOutcome> = {}, ageMs = 0) => {
+    const { share, results } = upstream()
+    const attempts = begun(share)
+    if (head) respond(attempts, ...head)
+    attempts.respondedMs -= ageMs
+    attempts.end({ ...ok, ...outcome })
+    return results[0] ?? 'unknown'
   }
+  const byStatus = { 200: 'good', 404: 'good', 403: 'denied', 429: 'rate-limited', 500: 'error', 503: 'unavailable', 504: 'unanswered' }
+  for (const [status, result] of Object.entries(byStatus)) t.equal(resultOf([Number(status)]), result, `status ${status}`)
+  const byTrailer = { 0: 'good', 5: 'good', 2: 'error', 8: 'rate-limited', 14: 'broken' }
+  for (const [code, result] of Object.entries(byTrailer)) t.equal(resultOf([200], { grpcStatus: Number(code) }), result, `trailer ${code}`)
+  const [reset, timeout] = [{ source: 'upstream', reason: 'upstream-reset' } as const, { source: 'upstream', reason: 'timeout' } as const]
+  t.equal(resultOf([503, { 'x-isthmus-overloaded': 'true' }]), 'overloaded', "a proxy's limit")
+  t.equal(resultOf(undefined, reset), 'unavailable', 'a reset')
+  t.equal(resultOf(undefined, timeout), 'unanswered', 'a timeout')
+  t.equal(resultOf([200], reset), 'broken', 'a reset after the head')
+  t.equal(resultOf([200, { 'content-length': '9' }], timeout), 'broken', 'a body that stalls')
+  t.equal(resultOf([200], timeout), 'unknown', 'a quiet stream')
+  t.equal(resultOf([200], reset, 60_000), 'error', 'a stream that breaks after a minute counts only against its instance')
+  t.equal(resultOf([200], { source: 'downstream', reason: 'client-abort' }), 'unknown', 'a cancelled response')
 })
 
 t.test('one attempt waits no longer than the whole request may', async t => {

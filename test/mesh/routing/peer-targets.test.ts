@@ -50,18 +50,20 @@ t.test('a route or a split that names a peer inherits nothing', async t => {
   t.strictSame(targetsOf(routes[1]!.next as ResolverPlan), ['api@west'], 'a route beside it that names the peer has none')
 })
 
-/** Returns the heirs of each split with a weight. */
-function heirs(...entries: object[]): Record<string, string[]> {
+/** Returns the fallbacks of each split with a weight. */
+function fallbacks(...entries: object[]): Record<string, string[]> {
   const { routes, targetsOf } = compile('api', ...entries)
   const { splits } = routes[0]!.next as SplitterPlan
   const nameOf = (split: (typeof splits)[number]) => targetsOf(split.resolver)[0]!
-  return Object.fromEntries(splits.map(split => [nameOf(split), (split.heirs ?? []).filter(heir => heir !== split).map(nameOf)]))
+  return Object.fromEntries(
+    splits.map(split => [nameOf(split), (split.fallbacks ?? []).filter(fallback => fallback !== split).map(nameOf)]),
+  )
 }
 
 t.test('the splits of one service inherit from each other, here and in peers', async t => {
   const splits = [{ Weight: 50 }, { Weight: 40, Peer: 'west' }, { Weight: 0, Peer: 'north' }, { Weight: 10, Service: 'other' }]
   t.strictSame(
-    heirs(splitter('api', ...splits)),
+    fallbacks(splitter('api', ...splits)),
     { api: ['api@west'], 'api@west': ['api'], other: [] },
     'not one without weight or of another service',
   )
@@ -71,12 +73,12 @@ t.test('a canary inherits nothing', async t => {
   const Subsets = { v1: { Filter: 'Service.Meta.v == 1' }, v2: { Filter: 'Service.Meta.v == 2' } }
   const canary = { Weight: 10, ServiceSubset: 'v2' }
   t.strictSame(
-    heirs(resolver('api', { Subsets, DefaultSubset: 'v1' }), splitter('api', { Weight: 50 }, { Weight: 40, Peer: 'west' }, canary)),
+    fallbacks(resolver('api', { Subsets, DefaultSubset: 'v1' }), splitter('api', { Weight: 50 }, { Weight: 40, Peer: 'west' }, canary)),
     { 'v1.api': ['api@west'], 'api@west': ['v1.api'], 'v2.api': ['v1.api', 'api@west'] },
     'but it gives its weight to the others',
   )
   t.strictSame(
-    heirs(resolver('api', { Subsets }), splitter('api', { Weight: 90, ServiceSubset: 'v1' }, canary)),
+    fallbacks(resolver('api', { Subsets }), splitter('api', { Weight: 90, ServiceSubset: 'v1' }, canary)),
     { 'v1.api': [], 'v2.api': [] },
     'named subsets keep their weights',
   )

@@ -1,6 +1,6 @@
 /** Header lists, whatever a client sends: reading never throws, and what is shown is what arrives at the app, over a real session. */
 import t from 'tap'
-import { outgoingResponse, readResponse, RequestFields, trailersOf } from '../../../src/proxy/http2/fields.ts'
+import { editableResponse, outgoingResponse, readResponse, RequestFields, trailersOf } from '../../../src/proxy/http2/fields.ts'
 import { bad } from '../../../src/proxy/http1/refusals.ts'
 import { defaultHttp2Limits } from '../../../src/proxy/http2/limits.ts'
 import { HpackDecoder } from '../../../src/proxy/http2/wire/hpack-decoder.ts'
@@ -103,10 +103,21 @@ t.test('responses and trailers keep every line that may go on', async t => {
   ]
   const head = readResponse(headOf(fields))!
   t.match(head, { status: 200, length: 7, unreached: true })
-  t.strictSame(
-    outgoingResponse(head, edited => edited.append('age', '1')),
-    [':status', '200', 'set-cookie', 'a', 'set-cookie', 'b', 'date', 'x', 'content-length', '7', 'age', '1'],
-  )
+  editableResponse(head).append('age', '1')
+  t.strictSame(outgoingResponse(head), [
+    ':status',
+    '200',
+    'set-cookie',
+    'a',
+    'set-cookie',
+    'b',
+    'date',
+    'x',
+    'content-length',
+    '7',
+    'age',
+    '1',
+  ])
   t.strictSame(trailersOf(headOf(['grpc-status', '0', 'content-length', '1', 'x_forwarded_client_cert', 'x'])), ['grpc-status', '0'])
   t.strictSame(readResponse(headOf([':status', '204', 'content-length', '0']))!.fields, [], 'nothing is said of a body that cannot be')
 })

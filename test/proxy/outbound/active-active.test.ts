@@ -32,7 +32,7 @@ async function start(t: Test) {
 // The bounds are five standard deviations from the expected counts.
 const isCanaryShare = (count: number) => count > 10 && count < 70
 
-t.test('no call is lost when a peer dies, and the canary inherits nothing', async t => {
+t.test('no call is lost when a peer dies, and the canary takes over nothing', async t => {
   const { scene, spread } = await start(t)
   const before = await spread()
   t.ok(before.v1 > 40 && before.api > 40, 'both clusters serve')
@@ -61,7 +61,7 @@ t.test('a local split without a healthy instance gives its weight to the peer, a
 t.test('splits whose calls fail give up their weight', async t => {
   const { spread } = await start(t)
   const { failed, api } = await spread('/bad')
-  t.ok(failed >= 10 && failed < 20, `each local split fails five calls and its trials: ${failed}`)
+  t.ok(failed >= 4 && failed < 40, `the local splits fail only their first calls and their trials: ${failed}`)
   t.equal(api, 200 - failed, 'the peer serves the others')
 })
 

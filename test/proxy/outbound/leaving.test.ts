@@ -7,8 +7,6 @@ import { listening, startChainScene, subsets } from '../../support/scenes/chain-
 import { protocols, startProtocolScene, type Answer, type Behaviour, type Protocol } from '../../support/scenes/protocol-scene.ts'
 import { call, sidecarSelf, until } from '../../support/scenes/proxy-scene.ts'
 
-/** `api` has three instances, so it is left after three times `MaxFailures`. */
-const failuresToLeave = 15
 const failover = { Kind: 'service-resolver', Name: 'api', Failover: { '*': { Targets: [{ Service: 'backup' }] } } }
 const passive = (PassiveHealthCheck: object) => ({
   Kind: 'service-defaults',
@@ -24,21 +22,35 @@ async function start(t: Test, protocol: Protocol, entries: object[] = [failover]
   return { ...scene, api, backup, behave, seenByApi }
 }
 
-/** A trial may fall among the calls on a slow machine, so only the first ones are counted. */
-const failedFirst = (answers: Answer[]) => answers.findIndex(({ status }) => status === 200)
+const failures = (answers: Answer[]) => answers.filter(({ status }) => status !== 200).length
+
+/** Sends calls until `api` is left. Some of the first ones may already move. */
+async function untilLeft({ ask, metric }: Awaited<ReturnType<typeof start>>): Promise<void> {
+  while ((await metric('failovers_total', 'direction="over"')) === 0) await ask().catch(String)
+}
 
 for (const protocol of protocols) {
   t.test(`${protocol}: calls leave a target that answers 503, and return when it has recovered`, async t => {
     const { askAll, ask, behave, backup, seenByApi, metric } = await start(t, protocol)
     behave(() => 503)
-    t.equal(failedFirst(await askAll(30)), failuresToLeave, "the first callers get the app's response")
-    t.equal(seenByApi() + backup.seen.length, 30, 'no call is sent twice')
-    t.ok((await metric('next_trial_seconds', 'target="api",endpoint="",cause="errors"')) <= 10, 'a metric has the next trial')
+    const answers = await askAll(80, '/', {}, 'order')
+    t.equal(failures(answers.slice(0, 2)), 2, "the first callers get the app's response")
+    t.ok(failures(answers) <= 16, `few calls fail: ${failures(answers)} of 80`)
+    t.equal(seenByApi() + backup.seen.length, 80, 'no POST is sent twice')
+    t.ok((await metric('next_trial_seconds', 'target="api",endpoint="",cause="errors"')) <= 20, 'a metric has the next trial')
     behave(() => 200)
     await until(async () => (await ask()).status === 200 && (await metric('failovers_total', 'direction="back"')) === 1)
+    await askAll(200)
     const before = backup.seen.length
     await askAll(10)
     t.equal(backup.seen.length, before, 'all calls are back')
+  })
+
+  t.test(`${protocol}: calls leave a target that resets its responses after their head`, async t => {
+    const scene = await start(t, protocol)
+    scene.behave(() => 'cut')
+    await untilLeft(scene)
+    t.equal(await scene.metric('failover_target'), 1, 'the backup gets the calls')
   })
 
   t.test(`${protocol}: 500 does not make calls leave, but ejects an instance`, async t => {
@@ -49,6 +61,39 @@ for (const protocol of protocols) {
     t.equal(await metric('ejections_total'), 1, 'the default limit of one instance is ejected')
   })
 }
+
+for (const protocol of ['http', 'http2'] as const) {
+  t.test(`${protocol}: a GET whose trial fails is repeated at the working target`, async t => {
+    const scene = await start(t, protocol)
+    scene.behave(() => 503)
+    await untilLeft(scene)
+    const [before, answers] = [scene.seenByApi(), [] as Answer[]]
+    await until(async () => answers.push(await scene.ask()) > 0 && scene.seenByApi() >= before + 3)
+    t.equal(failures(answers), 0, 'no caller notices three trials')
+  })
+}
+
+t.test("one instance's broken responses eject it, and move no call", async t => {
+  const { ask, api, backup, metric } = await start(t, 'http')
+  api[0]!.behave = () => 'cut'
+  for (let i = 0; i < 60; i += 1) await ask().catch(String)
+  t.equal(await metric('ejections_total'), 1, 'the instance is ejected')
+  t.equal(backup.seen.length, 0, 'no call fails over')
+})
+
+t.test('while some calls move, those of a user stay together', async t => {
+  const LoadBalancer = { Policy: 'ring_hash', HashPolicies: [{ Field: 'header', FieldValue: 'x-user' }] }
+  const scene = await start(t, 'http', [{ ...failover, LoadBalancer }, passive({ MaxFailures: 1000 })])
+  // Four failures leave the target about 60% of its calls. Denied calls then change nothing.
+  scene.behave(() => 503)
+  while (scene.seenByApi() < 4) await scene.ask('/', {}, 'order')
+  scene.behave(() => 403)
+  const statusesOf = async (user: number) => new Set((await scene.askAll(4, '/', { 'x-user': `user-${user}` })).map(each => each.status))
+  const users: string[] = []
+  for (let user = 0; user < 30; user += 1) users.push([...(await statusesOf(user))].join())
+  t.ok(users.includes('403') && users.includes('200'), 'some users stay, and some move')
+  t.ok(users.filter(each => each.includes(',')).length <= 5, 'only a trial separates the calls of a user')
+})
 
 t.test('denials and rate limits do not make calls leave', async t => {
   const { askAll, behave, backup } = await start(t, 'http')
@@ -97,21 +142,21 @@ for (const hasIdleStream of [false, true]) {
 t.test("an app that marks its 503 as a sidecar's limit is left all the same", async t => {
   const world = await startShop(t)
   world.apps['v1']!.prependListener('request', (_, response) => response.setHeader('x-isthmus-overloaded', 'true'))
-  for (let i = 0; i < 6; i += 1) await call(world.port(), '/bad')
-  t.equal(world.seen['v2']!.length, 1, 'the sixth call fails over')
+  for (let i = 0; i < 20; i += 1) await call(world.port(), '/bad')
+  t.ok(world.seen['v2']!.length > 0, 'calls fail over')
 })
 
 t.test('calls leave a target that resets them', async t => {
   const { askAll, behave } = await start(t, 'grpc')
   behave(() => 'break')
-  t.equal(failedFirst(await askAll(30)), failuresToLeave, 'the backup serves after the same number of failures')
+  t.ok(failures(await askAll(80)) <= 16, 'the backup serves most calls')
 })
 
 t.test('calls leave a target that lets them time out', async t => {
-  const { askAll, behave, metric } = await start(t, 'http', [{ ...failover, RequestTimeout: '50ms' }, passive({ MaxFailures: 1 })])
+  const { port, behave, metric } = await start(t, 'http', [{ ...failover, RequestTimeout: '50ms' }])
   behave(() => 'silence')
-  await askAll(3)
-  t.ok((await metric('next_trial_seconds', 'cause="unanswered"')) > 0, 'the target is left as unanswered')
+  await Promise.all(Array.from({ length: 12 }, () => call(port, '/')))
+  t.equal(await metric('failover_target'), 1, 'the backup gets the calls')
 })
 
 /** Sends a request, and gives up as soon as a server has it. */
@@ -127,7 +172,7 @@ t.test('calls leave a target that has stopped answering while callers give up', 
   const { port, behave, backup, seenByApi } = await start(t, 'http')
   behave(() => 'silence')
   while (backup.seen.length === 0) await abandon(port, () => seenByApi() + backup.seen.length)
-  t.ok(seenByApi() >= failuresToLeave, 'the backup gets a call, although none has timed out')
+  t.ok(seenByApi() >= 2, 'the backup gets a call, although none has timed out')
 })
 
 t.test('abandoned long polls do not count while other calls are answered', async t => {
@@ -147,20 +192,16 @@ t.test('abandoned long polls do not count while other calls are answered', async
   t.equal(await metric('ejections_total'), 0, 'no instance is ejected')
 })
 
-t.test('MaxFailures applies to leaving, and EnforcingConsecutive5xx = 0 turns it off', async t => {
-  const tuned = await start(t, 'http', [failover, passive({ MaxFailures: 2 })])
-  tuned.behave(() => 503)
-  t.equal(failedFirst(await tuned.askAll(10)), 6, 'two failures for each instance')
+t.test('EnforcingConsecutive5xx = 0 turns moving off', async t => {
   const off = await start(t, 'http', [failover, passive({ EnforcingConsecutive5xx: 0 })])
   off.behave(() => 503)
-  t.equal(failedFirst(await off.askAll(40)), -1, 'all calls stay')
+  t.equal(failures(await off.askAll(40)), 40, 'all calls stay')
 })
 
 t.test("if all targets fail, callers get the apps' own responses", async t => {
-  const { askAll, behave, backup, servers, metric } = await start(t, 'http')
+  const { askAll, behave, backup, servers } = await start(t, 'http', [failover, passive({ MaxFailures: 1000 })])
   behave(() => 503)
   backup.behave = () => 503
   const bodies = new Set((await askAll(60)).map(({ body }) => Number(body)))
   t.strictSame(bodies, new Set(servers.map(({ port }) => port)), 'each response comes from an app')
-  t.equal(await metric('next_trial_seconds', 'target="backup"'), 0, 'the target that still gets the calls is not reported as left')
 })

@@ -49,6 +49,7 @@ async function start(t: Test, protocol: string, { weights = [1, 1, 1, 1], balanc
     const respond = ({ url }: IncomingMessage, response: ServerResponse) => {
       received[i]! += 1
       if (url === '/hold') response.write('begun')
+      else if (url === '/crash') response.writeHead(500).end()
       else if (statuses[i] !== 0) response.writeHead(statuses[i]!, { 'x-isthmus-overloaded': 'true' }).end(String(i))
     }
     if (protocol === 'tcp') return createTcpServer(socket => socket.on('error', () => {}).end(String(i)))
@@ -101,6 +102,16 @@ async function start(t: Test, protocol: string, { weights = [1, 1, 1, 1], balanc
 
 const users = Array.from({ length: 40 }, (_, i) => `user-${i}`)
 
+for (const balance of [undefined, byUser]) {
+  t.test(`one user's 500s eject no instance, ${balance ? 'with' : 'without'} a hash policy`, async t => {
+    const { scene, port, spreads, ask } = await start(t, 'http', balance ? { balance } : {})
+    if (!balance) await spreads({ 0: 2, 1: 2, 2: 2, 3: 2 })
+    for (const user of users) await ask(user)
+    for (let i = 0; i < 60; i += 1) await call(port, '/crash', { headers: { 'x-user': 'user-0' } })
+    t.equal(await metricOf(scene.web, 'isthmus_proxy_ejections_total(?=.*"many.*responses)'), 0, 'all instances stay in use')
+  })
+}
+
 for (const protocol of ['http', 'http2', 'tcp']) {
   t.test(`${protocol}: calls follow the weights of the instances`, async t => {
     const { spreads } = await start(t, protocol, { weights: [1, 1, 2, 4] })
@@ -134,7 +145,7 @@ for (const protocol of ['http', 'http2']) {
     t.equal((await spread(60))['failed'], 5, 'after five failures')
     const series = `isthmus_proxy_next_trial_seconds(?=.*endpoint="${instanceKeyOf(endpoints[0]!)}",cause="responses")`
     t.ok((await metricOf(scene.web, series)) > 0, 'a metric has its key, the cause and the next trial')
-    statuses.fill(500)
+    statuses.fill(503)
     await spread(60)
     t.equal(await metricOf(scene.web, 'isthmus_proxy_ejected_endpoints(?=.*many)'), 2, 'two of four')
   })

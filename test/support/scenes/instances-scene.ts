@@ -29,10 +29,17 @@ export async function startInstancesScene(t: Test, programs: Programs = {}) {
   }
   /** The status with which each instance responds, if it is not 200. */
   const statuses: Record<string, number> = {}
+  /** The instance of each request for /crash, which an app answers by closing the connection. */
+  const crashes: string[] = []
   const addInstance = async (cluster: ClusterProcess, ID: string, program?: string) => {
-    const app = createServer(({ url }, response) =>
-      url === '/hold' ? response.write('begun') : response.writeHead(statuses[ID] ?? 200).end(ID),
-    )
+    const app = createServer(({ url, socket }, response) => {
+      if (url === '/hold') response.write('begun')
+      else if (url !== '/crash') response.writeHead(statuses[ID] ?? 200).end(ID)
+      else {
+        crashes.push(ID)
+        socket.destroy()
+      }
+    })
     await once(app.listen(0, '127.0.0.1'), 'listening')
     t.teardown(() => app.close().closeAllConnections())
     const { port: Port } = app.address() as AddressInfo
@@ -74,5 +81,5 @@ export async function startInstancesScene(t: Test, programs: Programs = {}) {
       return hasAll(first) && later.every(each => each.join() === first.join()) && first
     })
   const spread = () => until('all instances serve', async () => hasAll(await served()))
-  return { east, west, ports: { api, alias, own }, statuses, write, share, addInstance, startGateway, served, sticky, spread }
+  return { east, west, ports: { api, alias, own }, statuses, crashes, write, share, addInstance, startGateway, served, sticky, spread }
 }

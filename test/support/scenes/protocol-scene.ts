@@ -6,6 +6,7 @@ import { connect as connectHttp2, createSecureServer, type ServerHttp2Stream } f
 import { createServer as createHttps, type Server as HttpsServer } from 'node:https'
 import { request as requestHttp, type IncomingHttpHeaders } from 'node:http'
 import type { AddressInfo, Socket } from 'node:net'
+import type { Readable } from 'node:stream'
 import type { Test } from 'tap'
 import { resourcesFor } from '../../../src/agent/mesh/snapshots/snapshots.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
@@ -20,14 +21,14 @@ import { call, eastDomain, sidecarSelf, until } from './proxy-scene.ts'
 export const protocols = ['http', 'http2', 'grpc'] as const
 export type Protocol = (typeof protocols)[number]
 
-/** The response status; or no response, or a broken connection. */
-export type Behaviour = number | 'silence' | 'break'
+/** The response status; or no response, a broken connection, or a good response that is reset after its head. */
+export type Behaviour = number | 'silence' | 'break' | 'cut'
 
 export interface TestServer {
   port: number
   service: string
-  /** Paths of the received requests. */
-  seen: { path: string; headers: IncomingHttpHeaders }[]
+  /** The received requests. A body may arrive after its response was sent. */
+  seen: { path: string; headers: IncomingHttpHeaders; body: string }[]
   sockets: Set<Socket>
   behave: (path: string, nth: number) => Behaviour
   /** Refuses new connections and breaks existing ones. */
@@ -48,9 +49,10 @@ export interface ProtocolScene {
   /** Port of the upstream for the application `web`. */
   port: number
   servers: TestServer[]
-  ask: (path?: string, headers?: Record<string, string>) => Promise<Answer>
+  /** With a body, the request is a POST. A gRPC call always has one. */
+  ask: (path?: string, headers?: Record<string, string>, body?: string) => Promise<Answer>
   /** Sends several requests one after another. */
-  askAll: (count: number, path?: string, headers?: Record<string, string>) => Promise<Answer[]>
+  askAll: (count: number, path?: string, headers?: Record<string, string>, body?: string) => Promise<Answer[]>
   metric: (name: string, labels?: string) => Promise<number>
 }
 
@@ -108,15 +110,15 @@ export async function startProtocolScene(
     for (const close of closing) close()
     await Promise.all([agent.stop(), world.close()])
   })
-  const ask: ProtocolScene['ask'] = (path = '/', headers = {}) =>
-    session === undefined ? askHttp(port, path, headers) : askHttp2(session, protocol === 'grpc', path, headers)
+  const ask: ProtocolScene['ask'] = (path = '/', headers = {}, body) =>
+    session === undefined ? askHttp(port, path, headers, body) : askHttp2(session, protocol === 'grpc', path, headers, body)
   return {
     port,
     servers,
     ask,
-    askAll: async (count, path, headers) => {
+    askAll: async (count, path, headers, body) => {
       const answers: Answer[] = []
-      for (let i = 0; i < count; i += 1) answers.push(await ask(path, headers))
+      for (let i = 0; i < count; i += 1) answers.push(await ask(path, headers, body))
       return answers
     },
     metric: async (name, labels = '') => {
@@ -149,10 +151,17 @@ async function startServer(protocol: Protocol, service: string, tls: { cert: str
   return { server: one, close }
 }
 
+function receive(one: TestServer, path: string, headers: IncomingHttpHeaders, stream: Readable): Behaviour {
+  const request = { path, headers, body: '' }
+  stream.on('data', (bytes: Buffer) => (request.body += bytes.toString()))
+  return one.behave(path, one.seen.push(request))
+}
+
 function httpServer(one: TestServer, tls: { cert: string; key: string }): HttpsServer {
   return createHttps({ ...tls, ALPNProtocols: ['http/1.1'], keepAliveTimeout: 60_000 }, (request, response) => {
-    const how = one.behave(request.url!, one.seen.push({ path: request.url!, headers: request.headers }))
+    const how = receive(one, request.url!, request.headers, request)
     if (how === 'break') request.socket.destroy()
+    else if (how === 'cut') response.write('part', () => request.socket.end())
     else if (how !== 'silence') response.writeHead(how).end(String(one.port))
   })
 }
@@ -161,11 +170,13 @@ function http2Server(one: TestServer, tls: { cert: string; key: string }, grpc: 
   const server = createSecureServer(tls)
   server.on('stream', (stream: ServerHttp2Stream, headers) => {
     stream.on('error', () => {})
-    const path = headers[':path']!
-    const how = one.behave(path, one.seen.push({ path, headers }))
+    const how = receive(one, headers[':path']!, headers, stream)
     if (how === 'silence') return
     if (how === 'break') stream.session!.destroy()
-    else if (!grpc) {
+    else if (how === 'cut') {
+      stream.respond({ ':status': 200 })
+      stream.write('part', () => stream.destroy(new Error('cut')))
+    } else if (!grpc) {
       stream.respond({ ':status': how })
       stream.end(String(one.port))
     } else if (how !== 200) {
@@ -180,22 +191,29 @@ function http2Server(one: TestServer, tls: { cert: string; key: string }, grpc: 
   return server
 }
 
-function askHttp(port: number, path: string, headers: Record<string, string>): Promise<Answer> {
+function askHttp(port: number, path: string, headers: Record<string, string>, sent?: string): Promise<Answer> {
+  const method = sent === undefined ? 'GET' : 'POST'
   return new Promise((resolve, reject) => {
-    const request = requestHttp({ host: '127.0.0.1', port, path, headers, agent: false }, response => {
+    const request = requestHttp({ host: '127.0.0.1', port, method, path, headers, agent: false }, response => {
       let body = ''
       response.setEncoding('utf8').on('data', (text: string) => (body += text))
       response.on('end', () => resolve({ status: response.statusCode!, headers: response.headers, body }))
       response.on('error', reject)
     })
-    request.on('error', reject).end()
+    request.on('error', reject).end(sent)
   })
 }
 
-function askHttp2(session: ReturnType<typeof connectHttp2>, grpc: boolean, path: string, more: Record<string, string>): Promise<Answer> {
-  const call = { ':method': 'POST', 'content-type': 'application/grpc', te: 'trailers' }
+function askHttp2(
+  session: ReturnType<typeof connectHttp2>,
+  grpc: boolean,
+  path: string,
+  more: Record<string, string>,
+  sent = grpc ? 'a message' : undefined,
+): Promise<Answer> {
+  const call = { ':method': sent === undefined ? 'GET' : 'POST', ...(grpc && { 'content-type': 'application/grpc', te: 'trailers' }) }
   return new Promise((resolve, reject) => {
-    const stream = session.request({ ':path': path, ...(grpc ? call : {}), ...more }, { endStream: !grpc })
+    const stream = session.request({ ':path': path, ...call, ...more }, { endStream: sent === undefined })
     const answer: Answer = { status: 0, headers: {}, body: '' }
     const status = (headers: IncomingHttpHeaders) => {
       const told = headers['grpc-status']
@@ -209,6 +227,6 @@ function askHttp2(session: ReturnType<typeof connectHttp2>, grpc: boolean, path:
     stream.on('trailers', status)
     stream.setEncoding('utf8').on('data', (text: string) => (answer.body += text))
     stream.on('end', () => resolve(answer)).on('error', reject)
-    if (grpc) stream.end(Buffer.from('a message'))
+    if (sent !== undefined) stream.end(sent)
   })
 }

@@ -1,7 +1,7 @@
 /** The entry point of the web UI: the navigation, the connection status, and the page that the URL selects. */
 import { render, type ComponentChildren, type FunctionComponent } from 'preact'
 import { useErrorBoundary, useLayoutEffect, useRef, useState } from 'preact/hooks'
-import { signIn, signInByLink } from './forms/sign-in.tsx'
+import { signIn, signInByLink, signOut } from './forms/sign-in.tsx'
 import { partition, theme, token, useValue } from './live/state.ts'
 import { outage, useView } from './live/views.ts'
 import { AccessPage } from './pages/access.tsx'
@@ -106,7 +106,7 @@ function Sidebar({ current, sectionPage, skip }: { current: string | undefined; 
       </nav>
       <div class="sidebar-foot">
         {secret ? (
-          <button type="button" onClick={() => token.set('')}>
+          <button type="button" onClick={() => void signOut()}>
             Sign out
           </button>
         ) : (

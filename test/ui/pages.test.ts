@@ -66,7 +66,10 @@ t.test('the web UI', { skip }, async t => {
     const tab = await other.open(link)
     await seen(tab, 'Invited')
     t.notMatch(tab.url(), 'sign-in', 'the secret leaves the address')
-    await press(tab, 'Sign out')
+    const sessions = async () => JSON.stringify(await api('GET', '/v1/acl/tokens')).split('(web UI)').length - 1
+    t.equal(await sessions(), 1, 'the session has replaced the token of the link')
+    await Promise.all([tab.waitForResponse('**/sign-out'), press(tab, 'Sign out')])
+    t.equal(await sessions(), 0, 'signing out deletes the token of the session')
     await tab.goto(link)
     await t.resolves(seen(dialogOf(tab), 'This link does not work'), 'a second use is refused')
   })

@@ -52,6 +52,11 @@ export const AclToken = z.object({
   /** The join token with which the token was enrolled, and the joined host that it belongs to. */
   joinTokenId: withMeta(z.string().optional(), { internal: true }),
   joinedHost: withMeta(z.string().optional(), { internal: true }),
+  /**
+   * Set for a sign-in link or a session of the web UI, which has no permissions of its own. It identifies the token that made the link.
+   * `createTime` tells that token from a later one with the same accessor.
+   */
+  signIn: withMeta(z.object({ accessorId: z.string(), createTime: z.string(), isLink: z.boolean() }).optional(), { internal: true }),
   /** Time at which the token expires, in RFC 3339. */
   expirationTime: z.string().optional(),
   /** Set in requests only; it is converted to `expirationTime`. */

@@ -1,7 +1,6 @@
 /** Signs in with the secret of an ACL token. The agent checks it before the browser stores it. */
 import { useState } from 'preact/hooks'
-import { signInToken } from '../../wire/views/ui-views.ts'
-import { fillPath } from '../../wire/api/path.ts'
+import { Refusal } from '../../wire/views/field-names.ts'
 import { api } from '../live/api.ts'
 import { partition, token } from '../live/state.ts'
 import { finish, Form, openDialog } from '../parts/dialog.tsx'
@@ -12,19 +11,29 @@ import { messageOf } from '../text.ts'
 
 export const signIn = () => openDialog(<SignInForm />)
 
-/** Exchanges the token in a link from `isthmus ui` for a new one, and deletes it, so that the browser's history holds no valid secret. */
+/** Exchanges the token in a link from `isthmus ui` for that of a session. */
 export async function signInByLink(): Promise<void> {
   const scope = { token: route.value.get('sign-in'), partition: '' }
   if (scope.token === '') return
   remember('sign-in', '')
   try {
-    const link = await api('GET', '/v1/acl/token/self', undefined, scope)
-    if (!link.ExpirationTime) throw new Error('its token does not expire')
-    const { SecretID } = await api('PUT', '/v1/acl/token', signInToken(link, '12h'), scope)
-    await api('DELETE', fillPath('/v1/acl/token/*', link.AccessorID), undefined, { ...scope, token: SecretID })
-    token.set(SecretID)
+    token.set((await api('POST', '/v1/acl/sign-in', undefined, scope)).SecretID)
   } catch (error) {
     openDialog(<SignInForm problem={`This link does not work (${messageOf(error)}). A link works once, within 10 minutes.`} />)
+  }
+}
+
+/** Forgets the token at once. The agent deletes it only if it is that of a session. */
+export async function signOut(): Promise<void> {
+  const scope = { token: token.value, partition: '' }
+  token.set('')
+  try {
+    await api('POST', '/v1/acl/sign-out', undefined, scope)
+  } catch (error) {
+    // These statuses mean that ACLs are off, or that the token is already invalid.
+    if (error instanceof Refusal && [401, 403].includes(error.status)) return
+    const advice = 'If you used a link, sign in again and delete the earlier token that is marked "(web UI)".'
+    openDialog(<SignInForm problem={`This browser is signed out, but its token may still be valid (${messageOf(error)}). ${advice}`} />)
   }
 }
 

@@ -34,7 +34,7 @@ export async function api<M extends Method, Path extends RequestPath<M>>(
   const text = await response.text()
   const foreign = foreignAnswer(response)
   if (foreign) throw new Error(foreign.text)
-  if (!response.ok) throw new Refusal(text || `The agent refused the request with status ${response.status}.`, response.headers)
+  if (!response.ok) throw new Refusal(text || `The agent refused the request with status ${response.status}.`, response)
   if (method !== 'GET') announce(true)
   const answer = (text === '' ? undefined : JSON.parse(text)) as { Access?: AccessReport } | null | undefined
   const header = response.headers.get('X-Isthmus-Access')

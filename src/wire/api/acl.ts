@@ -113,6 +113,9 @@ export interface AclApi {
   'DELETE /v1/acl/binding-rule/*': { response: boolean }
   'POST /v1/acl/login': { request: typeof LoginRequest; response: TokenJson }
   'POST /v1/acl/logout': { response: boolean }
+  'POST /v1/acl/sign-in-link': { response: TokenJson }
+  'POST /v1/acl/sign-in': { response: TokenJson }
+  'POST /v1/acl/sign-out': { response: boolean }
   'POST /v1/acl/enrol': { request: typeof EnrolRequest; response: { AccessorID: string } }
   'GET /v1/acl/replication': { response: unknown }
   'GET /v1/acl/*': { response: never }

@@ -24,9 +24,11 @@ const flagPattern = /(?<!\S)(--[a-z-]+)(?: (?:[A-Z]{3,}\b|\S+\.pem\b)| (\S*[\d.]
 /** The agent's response to a request that it has refused, with the commands in its text. */
 export class Refusal extends Error {
   readonly commands: string[][] | undefined
+  readonly status: number
 
-  constructor(text: string, headers: Iterable<[string, string]>) {
+  constructor(text: string, { status, headers }: { status: number; headers: Iterable<[string, string]> }) {
     super(text)
+    this.status = status
     this.commands = readCommandsHeader(Object.fromEntries(headers))
   }
 }

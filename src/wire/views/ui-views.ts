@@ -91,16 +91,6 @@ export function parseAsked(text: string): { version: string; key: string; name: 
   return { version: text.slice(0, Math.max(0, colon)), key, name, query: key.slice(name.length + 1) }
 }
 
-/** Returns the request for a token that has the permissions of `from`, and expires after `ttl`. */
-export function signInToken(from: TokenJson, ttl: string): object {
-  const kept = Object.entries(from).filter(([key]) => /^(Policies|Roles|ServiceIdentities|NodeIdentities|TemplatedPolicies)$/.test(key))
-  return {
-    ...Object.fromEntries(kept),
-    Description: (from.Description || from.AccessorID).replace(/( \(web UI\))?$/, ' (web UI)'),
-    ExpirationTTL: ttl,
-  }
-}
-
 export interface Row {
   id: string
 }

@@ -15,13 +15,12 @@ import type { AclMode, AclSettings } from '../../../mesh/acl/settings.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../../state/catalog/commit.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { SealedStore } from '../../state/store/sealed-store.ts'
-import { aclModeTopic, storedDigest } from './acl-tables.ts'
+import { aclModeTopic, isExpired, storedDigest } from './acl-tables.ts'
 import type { AgentAccess } from './agent-access.ts'
 import { AgentTokenCheck } from './agent-token-check.ts'
 import { AgentTokens } from './agent-tokens.ts'
 import { contentHash, invalid } from './grants.ts'
 import { PartitionAccess, type PartitionAccessOptions } from './partition-access.ts'
-import { isExpired } from './token-resolver.ts'
 
 export interface AccessControlOptions extends PartitionAccessOptions {
   store: SealedStore

@@ -124,6 +124,19 @@ export class AclTables {
     return token
   }
 
+  /** Returns the token whose permissions apply: `token` itself, or the one that it signs in with. Undefined if that one is deleted. */
+  ownerOf(token: StoredToken): StoredToken | undefined {
+    if (!token.signIn) return token
+    const owner = this.tokens.get(token.signIn.accessorId).value
+    return owner?.createTime === token.signIn.createTime ? owner : undefined
+  }
+
+  /** Whether neither the token nor its owner has expired or was deleted. */
+  isValid(token: StoredToken, nowMs: number): boolean {
+    const owner = this.ownerOf(token)
+    return owner !== undefined && !isExpired(token, nowMs) && (owner === token || !isExpired(owner, nowMs))
+  }
+
   /** Whether a token of any partition has this accessor or secret. Logs name a token by its accessor alone. */
   isInUse(id: string): boolean {
     const accessorId = id.toLowerCase()
@@ -212,6 +225,10 @@ export class AclTables {
   #digest(secretId: string): string {
     return hash('sha256', this.#key + secretId, 'hex')
   }
+}
+
+export function isExpired({ expirationTime, hasExpired }: Pick<StoredToken, 'expirationTime' | 'hasExpired'>, nowMs: number): boolean {
+  return hasExpired === true || (expirationTime !== undefined && expirationTime !== '' && !(nowMs < Date.parse(expirationTime)))
 }
 
 /** Replaces a damaged record by an empty one with its id, so that the others can be loaded. A damaged policy has invalid rules, which deny requests. */

@@ -17,7 +17,7 @@ import type { AclPolicy, AclRole, AclToken, Grants } from '../../../mesh/acl/rec
 import { parseRules, type ParsedRules, type PartitionRules } from '../../../mesh/acl/rules.ts'
 import type { Permission } from '../../../mesh/acl/permission.ts'
 import type { AclMode } from '../../../mesh/acl/settings.ts'
-import { aclModeTopic, type AclTables, type StoredToken } from './acl-tables.ts'
+import { aclModeTopic, type AclTables } from './acl-tables.ts'
 import type { AgentTokens } from './agent-tokens.ts'
 import type { Asking, Denials } from './denials.ts'
 import type { Resolved, Resolver } from './resolver.ts'
@@ -71,7 +71,7 @@ const outdated = () =>
 
 export class TokenResolver implements Resolver {
   readonly #options: TokenResolverOptions
-  readonly #resolved = new WeakMap<AclToken, { version: number; resolved: Resolved | MeshError }>()
+  readonly #resolved = new WeakMap<AclToken, { version: number; owner: AclToken | undefined; resolved: Resolved | MeshError }>()
   readonly #compiler: RuleCompiler
 
   readonly learn: Resolver['learn']
@@ -113,7 +113,7 @@ export class TokenResolver implements Resolver {
     const home = records.holderOf(secret)
     const token = home?.token(secret)
     if (!home || !token) return agentTokens.isRecovery(secret) ? this.#recovery() : this.#unknown()
-    if (isExpired(token, clock.nowMs())) return this.#unknown()
+    if (!home.isValid(token, clock.nowMs())) return this.#unknown()
     return this.#ofToken(token, home)
   }
 
@@ -132,7 +132,7 @@ export class TokenResolver implements Resolver {
     const anonymous = isAnonymous ? records.cluster.tokens.get(anonymousAccessorId) : undefined
     const home = anonymous ? records.cluster : records.holderOf(secret)
     const token = anonymous ? anonymous.value : home?.token(secret)
-    if (home && token && !isExpired(token, clock.nowMs())) return this.#rulesOf(token, home)
+    if (home && token && home.isValid(token, clock.nowMs())) return this.#rulesOf(token, home)
     if (!anonymous) return this.#unknown()
     return {
       accessorId: anonymousAccessorId,
@@ -165,10 +165,11 @@ export class TokenResolver implements Resolver {
 
   #ofToken(token: AclToken, home: AclTables): Resolved | MeshError {
     const version = home.rulesVersion + home.cluster.rulesVersion
+    const owner = home.ownerOf(token)
     const known = this.#resolved.get(token)
-    if (known?.version === version) return known.resolved
+    if (known?.version === version && known.owner === owner) return known.resolved
     const resolved = this.#determine(token, home)
-    this.#resolved.set(token, { version, resolved })
+    this.#resolved.set(token, { version, owner, resolved })
     return resolved
   }
 
@@ -187,8 +188,10 @@ export class TokenResolver implements Resolver {
   #rulesOf(token: AclToken, home: AclTables): TokenRules | MeshError {
     const { records } = this.#options
     const isHome = home === records
-    const roles = (token.roles ?? []).map(({ id }) => home.roles.get(id))
-    const grants: Grants[] = [token, ...roles.flatMap(({ value }): AclRole[] => (value ? [value] : []))]
+    const owner = home.ownerOf(token)
+    if (!owner) return this.#unknown()
+    const roles = (owner.roles ?? []).map(({ id }) => home.roles.get(id))
+    const grants: Grants[] = [owner, ...roles.flatMap(({ value }): AclRole[] => (value ? [value] : []))]
     const policies = [...new Set(grants.flatMap(each => (each.policies ?? []).map(({ id }) => id)))].map(id => home.policies.get(id))
     const sources = isHome ? grants.flatMap(each => this.#identities(each)) : []
     const blocks: PartitionRules[] = []
@@ -209,7 +212,8 @@ export class TokenResolver implements Resolver {
         sources.push(ruleSource(`${key} in ${records.partition}`, rulesText(rulesIn(parsed.rules, records.partition, isHome))))
     }
     const topics = [...roles, ...policies].flatMap(each => each.topics)
-    const own = [...home.tokens.get(token.accessorId).topics, ...(topics.length > maxTopics ? ['acl-role', 'acl-policy'] : topics)]
+    const ofTokens = [...new Set([token, owner])].flatMap(each => home.tokens.get(each.accessorId).topics)
+    const own = [...ofTokens, ...(topics.length > maxTopics ? ['acl-role', 'acl-policy'] : topics)]
     const reaches = (partition: string) => reachesAll || blocks.some(each => isAbout(each, partition))
     return {
       accessorId: token.accessorId,
@@ -253,8 +257,4 @@ export class TokenResolver implements Resolver {
   #compile(sources: readonly RuleSource[]): Authorizer {
     return this.#compiler.compile(sources, this.defaultPolicy)
   }
-}
-
-export function isExpired({ expirationTime, hasExpired }: Pick<StoredToken, 'expirationTime' | 'hasExpired'>, nowMs: number): boolean {
-  return hasExpired === true || (expirationTime !== undefined && expirationTime !== '' && !(nowMs < Date.parse(expirationTime)))
 }

@@ -19,9 +19,8 @@ import { keys } from '../../state/catalog/keys.ts'
 import type { Reading, Tables } from '../../state/catalog/tables/tables.ts'
 import { batches } from '../../state/store/batches.ts'
 import { storeLimits, type Compare, type Op, type Store } from '../../state/store/store.ts'
-import { storedDigest, type AclTables } from './acl-tables.ts'
+import { isExpired, storedDigest, type AclTables } from './acl-tables.ts'
 import { contentHash, demandIndex, invalid, shownLinks, storedIdentities, storedLinks } from './grants.ts'
-import { isExpired } from './token-resolver.ts'
 
 export interface TokensOptions {
   store: Store
@@ -37,6 +36,7 @@ export interface TokensOptions {
 
 /** Limits of a token's TTL. The maximum is Consul's longest duration, about 292 years. */
 export const tokenTtl = { minMs: 60_000, maxMs: 9_223_372_036_854 } as const
+const signInTtlMs = { link: 10 * 60_000, session: 12 * 3_600_000 }
 const retryMs = 15_000
 /** Number of expired tokens to retain. Beyond this number, those that expired first are deleted. Age alone never deletes them. */
 const maxExpired = 1000
@@ -92,8 +92,9 @@ export class Tokens {
 
   /** Finds a token by its accessor, and adds the current names of its policies and roles. */
   read(accessorId: string): Reading<AclToken | undefined> {
-    const reading = this.#options.records.tokens.get(accessorId)
-    const live = reading.value && !isExpired(reading.value, this.#options.clock.nowMs()) ? reading.value : undefined
+    const { records, clock } = this.#options
+    const reading = records.tokens.get(accessorId)
+    const live = reading.value && records.isValid(reading.value, clock.nowMs()) ? reading.value : undefined
     return { ...reading, value: live && this.#shown(live) }
   }
 
@@ -102,7 +103,7 @@ export class Tokens {
     return token && this.read(token.accessorId).value
   }
 
-  /** Returns the unexpired tokens that match the filter, newest first. */
+  /** Returns the valid tokens that match the filter, newest first. */
   list({ policy, role, authMethod, serviceName }: TokenFilter = {}): Reading<AclToken[]> {
     const { records, clock } = this.#options
     const named = (service: string) => (each: { serviceName: string }) => each.serviceName === service
@@ -110,7 +111,7 @@ export class Tokens {
     const now = clock.nowMs()
     const value = reading.value.filter(
       token =>
-        !isExpired(token, now) &&
+        records.isValid(token, now) &&
         (!policy || token.policies?.some(each => each.id === policy)) &&
         (!role || token.roles?.some(each => each.id === role)) &&
         (!authMethod || token.authMethod?.toLowerCase() === authMethod.toLowerCase()) &&
@@ -159,6 +160,48 @@ export class Tokens {
     )
   }
 
+  /** Creates the token of a link to the web UI. It has the permissions of the token with this secret, and is valid only while that one is. */
+  createLink(secretId: string): Promise<AclToken> {
+    return this.#createSignIn(this.#ownerBySecret(secretId), 'link')
+  }
+
+  /** Replaces the token of a link by that of a session, so that the browser's history holds no valid secret. */
+  async signIn(linkSecretId: string): Promise<AclToken> {
+    const [link, owner] = [this.bySecret(linkSecretId), this.#ownerBySecret(linkSecretId)]
+    if (!link?.signIn?.isLink) throw new MeshError('bad-request', 'this is not the token of a sign-in link; to get a link, run: isthmus ui')
+    // Of two concurrent uses, only one deletes the link.
+    if (!(await this.delete(link.accessorId))) throw unknownToken()
+    return this.#createSignIn(owner, 'session')
+  }
+
+  /** Deletes the token of a session or a link. Returns false for any other token, which stays valid. */
+  async signOut(secretId: string): Promise<boolean> {
+    const token = this.#options.records.token(secretId)
+    return token?.signIn ? this.delete(token.accessorId) : false
+  }
+
+  #ownerBySecret(secretId: string): AclToken {
+    const token = this.bySecret(secretId)
+    if (!token) throw unknownToken()
+    return this.#options.records.ownerOf(token)!
+  }
+
+  #createSignIn(owner: AclToken, kind: keyof typeof signInTtlMs): Promise<AclToken> {
+    const now = this.#options.clock.nowMs()
+    // Client agents expire a cached token by its own time, so it must not be later than the owner's.
+    const end = Math.min(now + signInTtlMs[kind], owner.expirationTime ? Date.parse(owner.expirationTime) : Infinity)
+    const content = { description: `${owner.description || owner.accessorId} (web UI)`, local: owner.local }
+    return this.#write(() => ({
+      ...content,
+      hash: contentHash(content),
+      accessorId: randomUUID(),
+      secretId: randomUUID(),
+      createTime: new Date(now).toISOString(),
+      expirationTime: new Date(end).toISOString(),
+      signIn: { accessorId: owner.accessorId, createTime: owner.createTime, isLink: kind === 'link' },
+    }))
+  }
+
   async update(request: AclToken, cas?: number): Promise<AclToken> {
     const { records, clock } = this.#options
     const { accessorId } = request
@@ -166,6 +209,7 @@ export class Tokens {
     return this.#write(() => {
       const current = records.tokens.get(accessorId).value
       if (!current || isExpired(current, clock.nowMs())) throw invalid(`Cannot find token ${JSON.stringify(accessorId)}`)
+      refuseSignIn(current, 'change')
       demandIndex('token', current, cas)
       if (request.secretId !== '' && request.secretId !== current.secretId) throw invalid("Changing a token's SecretID is not permitted")
       if (request.local !== current.local) throw invalid(`Cannot toggle local mode of ${accessorId}`)
@@ -179,7 +223,8 @@ export class Tokens {
 
   async clone(accessorId: string, description: string): Promise<AclToken> {
     const token = this.read(accessorId).value
-    if (!token) throw new MeshError('permission-denied', 'token does not exist: ACL not found')
+    if (!token) throw unknownToken()
+    refuseSignIn(token, 'clone')
     if (token.authMethod) throw invalid('Cannot clone a token created from an auth method')
     // A clone with a description of its own is not evicted with the original.
     const own = description && { description, joinTokenId: undefined, joinedHost: undefined }
@@ -310,7 +355,7 @@ export class Tokens {
     if (!this.#closed) this.#orphanTimer = this.#options.clock.after(retryMs, () => void this.#reapOrphans())
   }
 
-  /** Marks due tokens as expired. A token from a login is deleted instead, because its holder can log in again. */
+  /** Marks due tokens as expired. A token from a login or a sign-in is deleted instead, because its holder can get a new one. */
   async #expire(): Promise<void> {
     const { store, leaderStore = store, isLeading = () => true, tables, records, clock, logger } = this.#options
     if (!isLeading()) return void (this.#timer = clock.after(retryMs, () => void this.#expire()))
@@ -319,7 +364,9 @@ export class Tokens {
     const surplus = [...records.expired].sort((a, b) => b[1] - a[1]).slice(maxExpired)
     const batch = [...due, ...surplus].slice(0, batchTokens).flatMap(([accessorId]) => records.tokens.get(accessorId).value ?? [])
     const ops = batch.flatMap(token =>
-      token.authMethod || token.hasExpired ? deletion(token) : putRecord(keys.aclToken(token.accessorId), { ...token, hasExpired: true }),
+      token.authMethod || token.signIn || token.hasExpired
+        ? deletion(token)
+        : putRecord(keys.aclToken(token.accessorId), { ...token, hasExpired: true }),
     )
     const compare = batch.map(token => unchanged(keys.aclToken(token.accessorId), token))
     try {
@@ -336,6 +383,12 @@ export class Tokens {
       this.#timer = clock.after(retryMs, () => void this.#expire())
     }
   }
+}
+
+const unknownToken = () => new MeshError('permission-denied', 'token does not exist: ACL not found')
+
+function refuseSignIn({ accessorId, signIn }: AclToken, verb: string): void {
+  if (signIn) throw invalid(`${accessorId} is a sign-in to the web UI with the token ${signIn.accessorId}; ${verb} that token instead`)
 }
 
 function secretKey({ secretId }: Pick<AclToken, 'secretId'>): string {

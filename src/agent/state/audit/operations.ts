@@ -37,6 +37,9 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'POST /v1/acl/enrol': 'enrol',
   'POST /v1/acl/login': 'login',
   'POST /v1/acl/logout': 'logout',
+  'POST /v1/acl/sign-in-link': 'ui',
+  'POST /v1/acl/sign-in': 'ui sign-in',
+  'POST /v1/acl/sign-out': 'ui sign-out',
   ...Object.fromEntries(
     ['acl/token', 'acl/policy', 'acl/role', 'acl/auth-method', 'acl/binding-rule', 'partition'].flatMap(path => [
       [`PUT /v1/${path}`, `${path.replace('/', ' ')} create`],

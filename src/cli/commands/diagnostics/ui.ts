@@ -6,7 +6,6 @@ import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { isLoopbackHost, hostOfUrl } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
-import { signInToken } from '../../../wire/views/ui-views.ts'
 import { agentCommand, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { printNotes } from '../../known-names.ts'
@@ -18,13 +17,11 @@ export function registerUi(program: Command, context: CliContext): void {
     if (client.address.startsWith('unix:')) throw new UserError('a browser cannot open a unix socket; give --http-addr HOST:PORT')
     const url = new URL(location, client.address)
     // The status 401 means that ACLs are off.
-    const self = await doing('reading your token', client.call('GET', '/v1/acl/token/self', {}, [401]))
-    if (self.status === 401) return say(context, url.href)
-    const body = signInToken(client.parse(self.body), '10m')
-    const creating = client.json('PUT', '/v1/acl/token', { body })
-    say(context, `${url.href}#/?sign-in=${(await doing(`creating a link to ${url.href}`, creating)).SecretID}`)
+    const link = await doing(`creating a link to ${url.href}`, client.call('POST', '/v1/acl/sign-in-link', {}, [401]))
+    if (link.status === 401) return say(context, url.href)
+    say(context, `${url.href}#/?sign-in=${client.parse(link.body).SecretID}`)
     printNotes(context, [
-      'the link works once, within 10 minutes, and signs in with your permissions for 12 hours',
+      'the link works once, within 10 minutes, and signs in with your permissions for up to 12 hours',
       ...(isLoopbackHost(hostOfUrl(url.href)) ? [`from another computer, first run: ssh -L ${url.port}:${url.host} THIS_HOST`] : []),
     ])
   })

@@ -103,6 +103,62 @@ t.test('who waits with a token is woken when it is revoked or when its rules cha
   t.notOk(await acl.tokens.delete(made.accessorId))
 })
 
+const ofWeb = { serviceIdentities: [{ serviceName: 'web' }] }
+
+async function sessionOf(acl: AccessControl, owner: AclToken): Promise<AclToken> {
+  return acl.tokens.signIn((await acl.tokens.createLink(owner.secretId)).secretId)
+}
+
+t.test('a session has the present permissions of the token that made its link, and ends with that token', async t => {
+  const clock = new FakeClock()
+  const { acl, parts } = await start(t, { clock })
+  const owner = await acl.tokens.create(token(ofWeb))
+  const session = await sessionOf(acl, await sessionOf(acl, owner))
+  const link = await acl.tokens.createLink(owner.secretId)
+  t.equal(may(acl, session.secretId), 'read write')
+  await acl.tokens.update({ ...owner, serviceIdentities: [{ serviceName: 'db' }] })
+  t.equal(may(acl, session.secretId), 'read', 'the session loses what the token has lost')
+  await t.rejects(acl.tokens.clone(session.accessorId, ''), /clone that token instead/)
+  await t.rejects(acl.tokens.update({ ...session, ...ofWeb }), /change that token instead/)
+
+  const { topics } = acl.resolver.resolve(session.secretId) as Resolved
+  const { revision } = parts.tables
+  await acl.tokens.delete(owner.accessorId)
+  t.ok(parts.tables.indexOf(topics) > revision, 'the blocking queries of the session are woken')
+  t.match(may(acl, session.secretId), /ACL not found$/)
+  t.type(acl.resolver.rulesOf(session.secretId), MeshError, 'client agents get no rules for it')
+  await t.rejects(acl.tokens.signIn(link.secretId), /ACL not found/, 'an unused link ends, too')
+  t.notOk(
+    acl.tokens.list().value.some(each => each.signIn),
+    'neither is listed',
+  )
+
+  await clock.advance(1)
+  await acl.tokens.create(token({ ...ofWeb, accessorId: owner.accessorId }))
+  t.match(may(acl, session.secretId), /ACL not found$/, 'a new token with the same accessor does not revive the session')
+})
+
+t.test('a session lasts 12 hours, and no longer than its token', async t => {
+  const clock = new FakeClock()
+  const { acl } = await start(t, { clock })
+  const [lasting, brief] = [await acl.tokens.create(token()), await acl.tokens.create(token({ expirationTtlMs: 60_000 }))]
+  t.equal(Date.parse((await sessionOf(acl, lasting)).expirationTime!), clock.nowMs() + 12 * 3_600_000)
+  t.equal((await sessionOf(acl, brief)).expirationTime, brief.expirationTime)
+})
+
+t.test('a link signs in once, and signing out deletes only a session', async t => {
+  const { acl } = await start(t)
+  const owner = await acl.tokens.create(token(ofWeb))
+  const link = await acl.tokens.createLink(owner.secretId)
+  const uses = await Promise.allSettled([acl.tokens.signIn(link.secretId), acl.tokens.signIn(link.secretId)])
+  const sessions = uses.flatMap(each => (each.status === 'fulfilled' ? each.value.secretId : []))
+  t.equal(sessions.length, 1, 'one of two concurrent uses succeeds')
+  await t.rejects(acl.tokens.signIn(sessions[0]!), /not the token of a sign-in link/)
+  for (const secret of [sessions[0]!, owner.secretId]) await acl.tokens.signOut(secret)
+  t.match(may(acl, sessions[0]!), /ACL not found$/)
+  t.equal(may(acl, owner.secretId), 'read write')
+})
+
 t.test('an expired token is refused from that moment, and wakes who waits with it', async t => {
   const clock = new FakeClock()
   const { acl, parts } = await start(t, { clock })

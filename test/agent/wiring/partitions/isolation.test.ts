@@ -80,6 +80,8 @@ async function send({ route, path, body }: Request, parameter = ''): Promise<Ans
 
 /** Without times, random versions of views, the cluster's revision in the stream of a proxy, and the order of a prepared query's result. */
 function steady({ status, text, index }: Answer, { route }: Request): unknown {
+  // Each request for a link creates another token.
+  if (route.path.endsWith('/sign-in-link')) return { status, partition: /"Partition":"\w+"/.exec(text)?.[0] }
   const plain = text.replace(/"(?:Time|time|nowMs|revision|pauseMs|version)":"?[^,}"]*"?/g, '')
   return { status, index, text: route.path.endsWith('/execute') ? plain.split('').sort().join('') : plain }
 }

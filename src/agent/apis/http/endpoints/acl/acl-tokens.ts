@@ -142,6 +142,18 @@ async function remove(call: Call) {
   return json(true)
 }
 
+async function createLink(call: Call) {
+  const { tokens } = aclOf(call)
+  // A server of format 10 would take the link for a token without permissions.
+  const older = call.agent.servers.olderThan(11)
+  if (older.length > 0)
+    throw new MeshError(
+      'conflict',
+      `the servers ${older.join(', ')} do not support these links; upgrade them, or enter a token in the web UI`,
+    )
+  return json(encode(AclToken, await tokens.createLink(call.token)))
+}
+
 export const aclTokenRoutes: Route[] = [
   route('GET', '/v1/acl/tokens', {
     scope: 'partition',
@@ -199,5 +211,23 @@ export const aclTokenRoutes: Route[] = [
     needs: writesAcl,
     what: 'makes a token that a wrong clock expired valid again, until its expiration time',
     handler: reinstate,
+  }),
+  route('POST', '/v1/acl/sign-in-link', {
+    scope: 'token',
+    needs: writesAcl,
+    what: "creates the token of a link to the web UI, which has the permissions of the request's token and ends with it",
+    handler: createLink,
+  }),
+  route('POST', '/v1/acl/sign-in', {
+    scope: 'token',
+    needs: needsNothing('the token of the link is the credential'),
+    what: 'replaces the token of a link by that of a session of the web UI',
+    handler: async call => json(encode(AclToken, await aclOf(call).tokens.signIn(call.token))),
+  }),
+  route('POST', '/v1/acl/sign-out', {
+    scope: 'token',
+    needs: needsNothing('a session may delete its own token'),
+    what: 'deletes the token of a session of the web UI; returns false for any other token',
+    handler: async call => json(await aclOf(call).tokens.signOut(call.token)),
   }),
 ]

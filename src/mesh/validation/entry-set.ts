@@ -30,6 +30,10 @@ export class EntrySet implements ChainEntries {
     return this.all('exported-services')[0]
   }
 
+  entries(): Iterable<ConfigEntry> {
+    return this.#entries.values()
+  }
+
   inPartition(partition: string | undefined): EntrySet {
     return partition === undefined ? this : new EntrySet(this.#entries.values(), partition)
   }

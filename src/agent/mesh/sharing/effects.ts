@@ -111,11 +111,12 @@ export function effectsOfChanges(
   return compare([before, after], scope(), source, { links, peerings })
 }
 
-/** Compares all access, including that of local callers and other partitions. */
+/** Compares all access, including that of local callers and other partitions. `only` limits the comparison to these names. */
 export function effectsOfRestore(
   entries: [before: readonly ConfigEntry[], after: readonly ConfigEntry[]],
   defaultActions: ('allow' | 'deny')[],
   source: SharingSource,
+  only?: readonly string[],
 ): Promise<Effects> {
   const sets = entries.map(each => new EntrySet(each, source.tables.partitionName))
   const all = entries.flat()
@@ -125,7 +126,7 @@ export function effectsOfRestore(
     // Peers come first, in case the comparison reaches its limit.
     for (const { peer, partition } of [...origins.values()].sort((a, b) => Number(!a.peer) - Number(!b.peer))) {
       const exported = peer ? sets.flatMap(each => [...namesExportedTo(each.exports, peer)]) : ['*']
-      yield [{ peer, partition }, distinct(exported.includes('*') ? [...names, ...exported] : exported)]
+      yield [{ peer, partition }, distinct(only ?? (exported.includes('*') ? [...names, ...exported] : exported))]
     }
   }
   const links = all.flatMap(each => (each.kind === 'terminating-gateway' ? each.name : []))

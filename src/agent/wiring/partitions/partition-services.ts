@@ -26,6 +26,7 @@ import { leftNodes } from '../../operations/diagnostics/left-sidecars.ts'
 import { Traffic, type TrafficOptions } from '../../operations/diagnostics/traffic.ts'
 import { RestrictionReview } from '../../mesh/traffic/open-restrictions.ts'
 import { reviewOpenedAccess } from '../../mesh/sharing/route-review.ts'
+import { opensAccess } from '../../mesh/sharing/opens-access.ts'
 import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import { ShareExpiry } from '../../mesh/sharing/share-expiry.ts'
 
@@ -74,6 +75,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     freshness: (peer: string, service: string) => peerings.freshness(peer, service),
     query: (asked: string | GroupLookup, visibleTo: VisibleTo) => queries.answer(asked, visibleTo, peer => peerings.isSilent(peer)),
   }
+  configEntries.opensAccess = written => opensAccess(written, { tables, datacenter, defaultAction: acl.defaultIntention().value })
   const review = new RestrictionReview({ records: openRestrictions, clock, logger })
   const catalogDuties: Duty[] = [
     { start: () => new Catalog({ store: leaderStore, tables, datacenter }).collectImported(), stop: () => {} },

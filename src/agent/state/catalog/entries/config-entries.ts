@@ -4,6 +4,7 @@
  */
 import { MeshError, multiError } from '../../../../lib/errors.ts'
 import { KeyedMutex } from '../../../../lib/keyed-mutex.ts'
+import { advised, isthmus } from '../../../../lib/text/advice.ts'
 import { ownPortMark } from '../../../../mesh/acl/defaults-permissions.ts'
 import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { keepClaims, withStandIns } from '../../../../mesh/sharing/claims.ts'
@@ -82,6 +83,8 @@ export class ConfigEntries {
   beforeChange: ((current: ConfigEntry, next: ConfigEntry | undefined, overridden: readonly string[]) => void) | undefined
   /** Hook that runs before a write which may open access to partners. It throws if they would get more than is shared. */
   reviewAccess: ((written: readonly ConfigEntry[]) => Promise<void>) | undefined
+  /** Hook that decides whether the write of an outdated copy would open access. Until it is set, every such write is refused. */
+  opensAccess: ((written: ConfigEntry) => Promise<boolean>) | undefined
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
@@ -98,19 +101,20 @@ export class ConfigEntries {
 
   /**
    * Returns false if `cas` is not the stored revision; 0 means that the entry must not exist. Stored restrictions that the entry omits are
-   * kept, unless `isComplete` is set.
+   * kept, unless `isComplete` is set. Without `cas`, throws if the entry is an outdated copy of the stored one and would open access.
    */
   async write(entry: ConfigEntry, cas?: number, { isComplete = false, exposesOwnPortOnly = false } = {}): Promise<boolean> {
     const given = { ...this.#checked(entry), ...(exposesOwnPortOnly && ownPortMark) }
     const name = configEntryName(given)
     await this.reviewAccess?.([keepRestrictions(isComplete ? undefined : this.#stored(given.kind, name), given)])
-    const isWritten = await this.#commit<boolean | 'needs-revocations'>(given.kind, () => {
+    const isWritten = await this.#commit<boolean | 'needs-revocations' | { newer: ConfigEntry }>(given.kind, () => {
       const current = this.#stored(given.kind, name)
       const kept = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
       const next = withTermsMark(current, kept)
       // Writing an identical entry succeeds, whatever revision is given.
       if (isSameRecord(current, next)) return { result: true }
       if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
+      if (cas === undefined && current && isOutdatedCopy(given, current)) return { result: { newer: current } }
       const compare = this.#checkTogether(next.kind, name, next)
       refuseUnenforced(next, this.#tables)
       if (next.kind === 'sameness-group') {
@@ -120,11 +124,17 @@ export class ConfigEntries {
       const key = keys.configEntry(next.kind, name)
       // A name with a chain is dialled like a service, so it gets a virtual address.
       const claim = beginsChain(next.kind) ? this.#virtualIps.claim('', name) : { compare: [], ops: [] }
-      const same = cas === undefined && next === given ? [] : [unchanged(key, current)]
+      const same = cas === undefined && next === given && !given.modifyIndex ? [] : [unchanged(key, current)]
       const ops = [putEntry(key, current, next), ...claim.ops]
       return { result: true, ops, compare: [...compare, ...same, ...claim.compare], range: this.#rangeFor(next.kind) }
     })
-    if (isWritten !== 'needs-revocations') return isWritten
+    if (typeof isWritten === 'boolean') return isWritten
+    if (isWritten !== 'needs-revocations') {
+      if ((await this.opensAccess?.(given)) !== false) throw outdatedCopy(given, isWritten.newer)
+      // The review holds only for that version. After a further change, it is repeated.
+      const options = { isComplete, exposesOwnPortOnly }
+      return (await this.write(entry, isWritten.newer.modifyIndex, options)) || this.write(entry, undefined, options)
+    }
     // The revocations go first. They may need several transactions, and by themselves they only close access.
     await this.revokeShares(entries => this.#revocationsFor(given as SamenessGroup, entries))
     return this.write(entry, cas, { isComplete })
@@ -506,6 +516,19 @@ function addsExport(stored: ItemEntry | undefined, next: ItemEntry | undefined):
   if (next?.kind !== 'exported-services') return false
   const present = new Set(itemsOf(stored).map(itemKey))
   return itemsOf(next).some(item => item.type === 'export' && !present.has(itemKey(item)))
+}
+
+/** True if the entry was read from this cluster, before the last change of the stored one. */
+function isOutdatedCopy({ createIndex, modifyIndex }: ConfigEntry, stored: ConfigEntry): boolean {
+  return createIndex === stored.createIndex && modifyIndex > 0 && modifyIndex < stored.modifyIndex
+}
+
+function outdatedCopy(given: ConfigEntry, stored: ConfigEntry): MeshError {
+  const read = isthmus`config read --kind ${given.kind} --name ${configEntryName(given)}`
+  return new MeshError(
+    'conflict',
+    advised`the entry has changed since this copy was read (ModifyIndex ${String(given.modifyIndex)}, now ${String(stored.modifyIndex)}), and writing the copy could open access. Nothing was changed. Repeat your edit on the output of: ${read}`,
+  )
 }
 
 function tooLarge(changes: readonly EntryChange[]): MeshError {

@@ -31,6 +31,7 @@ import { captureMark, hasCaptureSettings } from '../../../../mesh/plan/transpare
 import { VirtualIps } from '../virtual-ips.ts'
 import { currentActor } from '../../../lib/actor.ts'
 import { historyWrites } from '../history-writes.ts'
+import { afterDeletion, withHostSettings } from './host-settings.ts'
 import { historyEvents } from './history-events.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
 import { sourcesFrom } from '../../../../mesh/authorization/effective-access.ts'
@@ -110,7 +111,7 @@ export class ConfigEntries {
     const isWritten = await this.#commit<boolean | 'needs-revocations' | { newer: ConfigEntry }>(given.kind, () => {
       const current = this.#stored(given.kind, name)
       const kept = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
-      const next = withTermsMark(current, kept)
+      const next = withHostSettings(withTermsMark(current, kept), this.#tables)
       // Writing an identical entry succeeds, whatever revision is given.
       if (isSameRecord(current, next)) return { result: true }
       if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
@@ -332,19 +333,26 @@ export class ConfigEntries {
       each.kind === 'http-route'
         ? { ...each, rules: each.rules?.map(({ lacksMatches: _matches, lacksServices: _services, ...rule }) => rule) }
         : each
-    return isSameRecord(unmarked(current), unmarked(withTermsMark(current, next))) ? 'same' : 'different'
+    return isSameRecord(unmarked(current), unmarked(withHostSettings(withTermsMark(current, next), this.#tables))) ? 'same' : 'different'
   }
 
-  /** Returns false if `cas` is not the stored revision. Deleting an entry that does not exist succeeds. */
+  /** Returns false if `cas` is not the stored revision. Deleting an entry that does not exist succeeds. The settings of `isthmus up` stay. */
   async delete(kind: ConfigEntryKind, name: string, cas?: number): Promise<boolean> {
     return this.#commit(kind, () => {
       const current = this.#tables.configEntry(kind, name).value
       if (!current) return { result: true }
       if (cas !== undefined && cas !== current.modifyIndex) return { result: false }
+      const rest = afterDeletion(kind, this.#tables)
+      if (rest && isSameRecord(current, rest)) return { result: true }
       const compare = this.#checkTogether(kind, name, undefined)
       const key = keys.configEntry(kind, name)
       const same = cas === undefined ? [] : [unchanged(key, current)]
-      return { result: true, ops: [{ op: 'delete', key }], compare: [...compare, ...same], range: this.#rangeFor(kind) }
+      return {
+        result: true,
+        ops: [rest ? putRecord(key, rest) : { op: 'delete', key }],
+        compare: [...compare, ...same],
+        range: this.#rangeFor(kind),
+      }
     })
   }
 

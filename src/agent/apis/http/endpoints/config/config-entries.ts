@@ -18,6 +18,7 @@ import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../.
 import type { InlineCertificate } from '../../../../../mesh/config/gateway-entry.ts'
 import { restrictionNotes } from '../../../../../mesh/validation/restrictions.ts'
 import { shownEntry } from '../../../../state/catalog/entries/edge-sources.ts'
+import { afterDeletion, hostSettingsNote } from '../../../../state/catalog/entries/host-settings.ts'
 import { readTogether } from '../../../../state/catalog/tables/read-set.ts'
 import { blockingRead } from '../../blocking.ts'
 import { encodeConfigEntry } from '../../../../../wire/views/config-entry-json.ts'
@@ -153,7 +154,9 @@ async function remove(call: Call) {
   const cas = uintParam(call.query, 'cas')
   if (known !== 'empty') demandOperator(call, changedGuardedSetting(call.unfiltered.configEntry(known.kind, name).value, undefined))
   const closing = known === 'empty' ? [] : protocolNotes(call.unfiltered, { ...known, name })
-  const lifted = known === 'empty' ? [] : restrictionNotes(call.unfiltered.configEntry(known.kind, name).value, undefined)
+  const stored = known === 'empty' ? undefined : call.unfiltered.configEntry(known.kind, name).value
+  const rest = stored && afterDeletion(stored.kind, call.unfiltered)
+  const lifted = [...restrictionNotes(stored, rest, { isComplete: true }), ...(rest ? [hostSettingsNote] : [])]
   const deleted = known === 'empty' ? true : await call.agent.configEntries.delete(known.kind, name, cas)
   return json(cas === undefined ? {} : deleted, noteHeader(deleted ? [...closing, ...lifted] : []))
 }

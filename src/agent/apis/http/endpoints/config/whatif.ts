@@ -18,6 +18,7 @@ import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
+import { afterDeletion, hostSettingsNote, withHostSettings } from '../../../../state/catalog/entries/host-settings.ts'
 import { observedServices } from '../../../../state/catalog/observed-services.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { warningsForWrite, warningSource } from './write-warnings.ts'
@@ -35,7 +36,8 @@ async function preview({ body, caller, agent, unfiltered }: Call) {
   const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
   caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
   const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
-  const after = withChange(before, write, remove, agent.config.datacenter)
+  const rests = remove.flatMap(each => afterDeletion(each.kind, unfiltered) ?? [])
+  const after = withChange(before, [...write.map(each => withHostSettings(each, unfiltered)), ...rests], remove, agent.config.datacenter)
   const registrations = readRegistrations(unfiltered).value
   const readable = (names: string[]) => caller.only(names, name => caller.may('service', 'read', name))
   const services = readable([...registrations.services.values()].filter(each => each.isInMesh).map(each => each.name))
@@ -86,6 +88,7 @@ async function preview({ body, caller, agent, unfiltered }: Call) {
       ...gapsOf(found),
       ...hidden,
       ...warnings,
+      ...rests.map(() => hostSettingsNote),
       ...remove.flatMap(each => protocolNotes(unfiltered, each)),
       ...remote.failoverNotes(scope.calls),
     ],

@@ -9,6 +9,7 @@ import { resolverTimeoutNotes } from '../../../../../mesh/validation/timeout-not
 import { unknownPeerNotes } from '../../../../../mesh/validation/unknown-peer-notes.ts'
 import { beginsChain, compileWithChange } from '../../../../state/catalog/entries/chains.ts'
 import { edgeNotes } from '../../../../state/catalog/entries/edge-sources.ts'
+import { hostSettingsNote, withHostSettings } from '../../../../state/catalog/entries/host-settings.ts'
 import type { Tables } from '../../../../state/catalog/tables/tables.ts'
 import { emptySubsetNotes } from '../../../../mesh/snapshots/empty-subsets.ts'
 import type { Call } from '../../route.ts'
@@ -51,9 +52,11 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
   const { tables, visible, datacenter } = source
   const partition = tables.partitionName
   const normal = normaliseConfigEntry(entry, partition)
+  const kept = withHostSettings(normal, tables)
   return [
     ...ownNotes(entry, datacenter, partition),
-    ...restrictionNotes(stored, normal),
+    ...restrictionNotes(stored, kept),
+    ...(kept === normal ? [] : [hostSettingsNote]),
     ...renewalNotes(stored, keepRestrictions(stored, normal), () => visible.configEntry('exported-services', partition).value),
     ...(isInBatch ? [] : relatedNotes(entry, source)),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),

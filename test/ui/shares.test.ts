@@ -3,6 +3,7 @@ import { createServer } from 'node:http'
 import t from 'tap'
 import type { ShareRow } from '../../src/wire/sharing/shares.ts'
 import { freePorts } from '../support/free-ports.ts'
+import { against } from '../cli/harness.ts'
 import { call, until } from '../support/processes.ts'
 import { dialogOf, field, inspect, newProfile, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
@@ -100,6 +101,25 @@ t.test('a share is listed once, edited and renewed', { skip }, async t => {
   await passes('/v2')
   t.has(await row(), terms, 'the list of intentions leads to the same renewal')
 
+  await page.goto(uiUrl(west.ports.http, 'peer?name=east'))
+  await press(page, 'Unshare api from web@east')
+  await seen(form, 'What would change')
+  await share({ Paths: ['/v3'] })
+  await press(form, 'Save')
+  await seen(form, /^Nothing was removed/)
+  await page.keyboard.press('Escape')
+
+  await press(page, 'Edit the share of api with web@east')
+  await field(form, 'Requests per second').fill('5')
+  await press(form, 'Preview')
+  await seen(form, 'What would change')
+  await against(`http://127.0.0.1:${west.ports.http}`)(['unshare', 'api', '--with', 'web@east'])
+  await press(form, 'Save')
+  await seen(form, /^Nothing was saved/)
+  t.notOk((await row())?.Exported, 'an edit does not undo an unshare that follows its preview')
+  await page.keyboard.press('Escape')
+
+  await share({})
   await share({ Callers: ['*@east'] })
   await page.goto(uiUrl(west.ports.http, 'peer?name=east'))
   await press(page, 'Unshare api from web@east')

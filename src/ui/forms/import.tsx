@@ -6,6 +6,7 @@ import { api, readEntry } from '../live/api.ts'
 import { finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
 import { Field, ServiceField } from '../parts/fields.tsx'
 import { preview, Review } from './change.tsx'
+import { dryRun } from './dry-run.ts'
 import { portCaller, removePort } from './port.tsx'
 
 type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
@@ -14,12 +15,12 @@ type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
 async function previewImport(method: 'PUT' | 'DELETE', { Service, Peer, Caller }: Pair, host = '') {
   const target = `${Service}@${Peer}`
   const body = { Services: [target], Callers: [Caller], ...(host && { Hosts: [host] }) }
-  const send = (DryRun: boolean) => api(method, '/v1/isthmus/imports', { ...body, DryRun })
-  const entries = (await send(true)).Entries as Entry[]
+  const { planned, save } = await dryRun(method, fields => api(method, '/v1/isthmus/imports', { ...body, ...fields }))
+  const entries = planned.Entries as Entry[]
   if (entries.length === 0) throw new Error(`${target} is already ${method === 'PUT' ? 'imported' : 'withdrawn'} for ${Caller}.`)
   const changes = await Promise.all(entries.map(async after => ({ before: await readEntry(after.Kind, after.Name), after })))
   const commit = async () => {
-    const { StillAllowed } = await send(false)
+    const { StillAllowed } = await save()
     if (StillAllowed?.length) finish(`Saved, but a wider import still lets ${Caller} call ${target}`)
     else finish(`${method === 'PUT' ? 'Imported' : 'Unimported'} ${target}`)
   }

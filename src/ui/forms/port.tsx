@@ -4,14 +4,15 @@ import { api } from '../live/api.ts'
 import { finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
 import { Field, ServiceField } from '../parts/fields.tsx'
 import { words } from '../text.ts'
+import { dryRun } from './dry-run.ts'
 import { Review } from './share.tsx'
 
 /** The service that makes the calls of all ports. */
 export const portCaller = 'host'
 
 async function preview(method: 'PUT' | 'DELETE', body: object, message: string) {
-  const send = (DryRun: boolean) => api(method, '/v1/isthmus/ports', { ...body, DryRun })
-  return { ...(await send(true)), service: portCaller, save: () => send(false).then(() => finish(message)) }
+  const { planned, save } = await dryRun(method, fields => api(method, '/v1/isthmus/ports', { ...body, ...fields }))
+  return { ...planned, service: portCaller, save: () => save().then(() => finish(message)) }
 }
 
 export const addPort = (peer: string) => openDialog(<PortForm peer={peer} />)

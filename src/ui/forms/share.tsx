@@ -15,6 +15,7 @@ import { Field, PeerField, Select, ServiceField } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
 import { date, isSame, nameText, words } from '../text.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
+import { dryRun } from './dry-run.ts'
 import { demandLocal, typedService } from './typed-names.ts'
 
 /** The paths are repeated here, because importing their values would add the schemas to the browser's bundle. */
@@ -37,12 +38,12 @@ interface Previewed extends ShareResult {
 
 async function preview(method: 'PUT' | 'DELETE', service: string, terms: object, app?: object): Promise<Previewed> {
   const subject = app ? { Name: service, ...app } : { Services: [service] }
-  const send = (DryRun: boolean) => api(method, app ? appsPath : sharesPath, { ...subject, ...terms, DryRun })
+  const { planned, save } = await dryRun(method, fields => api(method, app ? appsPath : sharesPath, { ...subject, ...terms, ...fields }))
   return {
-    ...(await send(true)),
+    ...planned,
     service,
     save: () =>
-      send(false).then(({ IsStillOpen }) =>
+      save().then(({ IsStillOpen }) =>
         finish(IsStillOpen ? `Saved, but the caller can still call ${service}` : `${method === 'PUT' ? 'Shared' : 'Unshared'} ${service}`),
       ),
   }

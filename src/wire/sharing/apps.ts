@@ -1,7 +1,7 @@
 /** The bodies of the operations on shared apps and imported ports. On the wire, request fields are in upper camel case. */
 import * as z from 'zod'
 import { withMeta } from '../../lib/shape.ts'
-import { ShareRequest, type ShareResult } from './shares.ts'
+import { Previewed, ShareRequest, type ShareResult } from './shares.ts'
 
 export const appsPath = '/v1/isthmus/apps'
 export const portsPath = '/v1/isthmus/ports'
@@ -43,6 +43,7 @@ export const PortRequest = z.object({
   allowedOrigins: z.array(z.string().max(300)).max(50).optional(),
   /** Limits an empty `allowedOrigins` to the port's own list. */
   keepsImportedOrigins: z.boolean().optional(),
+  previewed: Previewed.optional(),
   dryRun,
 })
 export type PortRequest = z.infer<typeof PortRequest>

@@ -1,7 +1,7 @@
 /** The bodies of PUT and DELETE /v1/isthmus/imports. On the wire, request fields are in upper camel case. */
 import * as z from 'zod'
 import type { ImportedCall } from '../../mesh/access/unimport.ts'
-import type { ShareResult } from './shares.ts'
+import { Previewed, type ShareResult } from './shares.ts'
 
 const names = z.array(z.string().min(1).max(512)).max(1000)
 
@@ -19,6 +19,8 @@ export const ImportRequest = z.object({
   allowedOrigins: names.optional(),
   /** With `SERVICE@*`, imports from every peer. With `SERVICE@PEER` alone, ends that peer's exception. */
   allPeers: z.boolean().optional(),
+  /** Only for the services of one peer, because each peer has its own transaction. */
+  previewed: Previewed.optional(),
 })
 
 /** It names either `services` or `peers`. Without `callers` and `hosts`, all callers are withdrawn. */

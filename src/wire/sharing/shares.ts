@@ -13,6 +13,15 @@ export const sharesPath = '/v1/isthmus/shares'
 
 const names = z.array(z.string().min(1).max(256)).max(50).default([])
 
+/** The result of a dry run. A PUT that has it is refused with status 409 unless it makes exactly these changes. */
+export const Previewed = z.object({
+  /** The `Kind` of each of `Changes`, with its line of `Diff`. */
+  changes: z.array(z.object({ kind: z.string(), line: z.string() })).default([]),
+  /** Replaces the expiry that `TTL` would give now, unless it has passed. */
+  expiresAt: z.string().optional(),
+})
+export type Previewed = z.infer<typeof Previewed>
+
 /** The body of a DELETE. Empty `services` means all services. Empty `callers` and `peers` means every peer. */
 export const UnshareRequest = z.object({
   services: names,
@@ -33,6 +42,7 @@ export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
   replaceRequests: z.boolean().optional(),
   /** Refuses the request if one of its shares has ended, so that a change of terms cannot undo a concurrent revocation. */
   mustBeActive: z.boolean().optional(),
+  previewed: Previewed.optional(),
   members: names,
   hostHeader: z.string().optional(),
   forwardCerts: z.boolean().optional(),
@@ -55,6 +65,8 @@ export interface ShareResult extends Diffed {
   UnsharedApps?: { Name: string; Node: string }[]
   /** After a PUT: the URLs at which guests call the services. */
   URLs?: string[]
+  /** After a PUT with a `TTL`: the resulting expiry. */
+  ExpiresAt?: string | undefined
   /** After a PUT: set if it replaced terms that allowed calls. Those terms may be wider than the new ones. */
   ReplacesTerms?: boolean
   /** Absent after a dry run, and after a PUT that changes nothing. */

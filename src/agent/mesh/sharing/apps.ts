@@ -14,7 +14,7 @@ import { consumersIn } from '../../../mesh/routing/exported.ts'
 import type { PeerCaller, ShareEntries, ShareEntry, ShareTerms } from '../../../mesh/sharing/shares.ts'
 import type { AppRow } from '../../../wire/sharing/apps.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
-import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/config-entries.ts'
+import type { ConfigEntries, ShareChange, ShareReview } from '../../state/catalog/entries/config-entries.ts'
 import { managedSidecars, putPending } from '../../state/catalog/pending-changes.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { SharingView } from './sharing-view.ts'
@@ -26,6 +26,7 @@ export interface AppShare {
   callers: readonly PeerCaller[]
   terms: ShareTerms
   isDryRun: boolean | undefined
+  reviewChanges: ShareReview
 }
 
 export function nameTaken(name: string): MeshError {
@@ -56,7 +57,7 @@ export function otherHosts(node: string, service: string, tables: Tables): strin
 
 /** Stores an app's address and its share in one transaction. `review` may throw to refuse the new entries. */
 export function commitAppShare(
-  { node, service, app, callers, terms, isDryRun }: AppShare,
+  { node, service, app, callers, terms, isDryRun, reviewChanges }: AppShare,
   { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
   review: (next: ShareEntry[], entries: ShareEntries) => void,
 ): Promise<ShareChange[]> {
@@ -73,13 +74,12 @@ export function commitAppShare(
       )
     return next
   }
-  return configEntries
-    .changeShares(compute, isDryRun, () => {
-      if (!isDryRun && !isManaged(tables.serviceOf(node, sidecarId(service))))
-        throw new MeshError('conflict', `${service} was deregistered meanwhile, so nothing was changed. Repeat the command.`)
-      return putPending(node, { service, app }, tables)
-    })
-    .catch(withProtocolAdvice)
+  const alongside = () => {
+    if (!isDryRun && !isManaged(tables.serviceOf(node, sidecarId(service))))
+      throw new MeshError('conflict', `${service} was deregistered meanwhile, so nothing was changed. Repeat the command.`)
+    return putPending(node, { service, app }, tables)
+  }
+  return configEntries.changeShares(compute, isDryRun, { alongside, review: reviewChanges }).catch(withProtocolAdvice)
 }
 
 /** The validation of config entries uses Consul's wording, which names no flag. */

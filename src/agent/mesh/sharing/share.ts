@@ -20,6 +20,7 @@ import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/con
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { refineActor } from '../../lib/actor.ts'
 import { commitAppShare } from './apps.ts'
+import { demandPreviewed } from './previewed.ts'
 import { diffOf, replacesTerms } from './share-diff.ts'
 import { inheritanceNotes } from './share-notes.ts'
 import { type Shared, demandHttp, demandReachableByGuests, readShareRequest } from './share-request.ts'
@@ -32,6 +33,7 @@ export interface Share extends Omit<ShareRequest, 'resume'> {
 export interface ShareOutcome extends Shared {
   changes: ShareChange[]
   differences: Difference[]
+  expiresAt: string | undefined
   /** True if the share has replaced terms that allowed calls. */
   replacesTerms: boolean
   /** Names the wildcard shares from which first shares inherit terms. */
@@ -40,7 +42,7 @@ export interface ShareOutcome extends Shared {
 
 /** `permit` throws unless the client may write the entries. */
 export async function shareServices(
-  { dryRun, hosted, ...request }: Share,
+  { dryRun, hosted, previewed, ...request }: Share,
   { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
   permit: (entries: ShareEntry[]) => ShareEntry[],
 ): Promise<ShareOutcome> {
@@ -49,7 +51,9 @@ export async function shareServices(
   const { services, callers, members } = shared
   demandReachableByGuests(shared, tables)
   demandHttp({ ...given, ...shared }, tables)
-  const expiresAt = ttlMs === undefined ? undefined : new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
+  const shownMs = Date.parse(previewed?.expiresAt ?? '')
+  const endMs = ttlMs === undefined ? undefined : shownMs > Date.now() ? shownMs : Date.now() + ttlMs
+  const expiresAt = endMs === undefined ? undefined : new Date(endMs).toISOString().replace(/\.\d+/, '')
   const hasExpiry = (service: string, caller: PeerCaller) =>
     tables.configEntry('service-intentions', service).value?.sources.some(each => isCaller(each, caller) && expiryOf(each))
   if (expiresAt && !request.replace && services.every(service => callers.every(caller => hasExpiry(service, caller))))
@@ -62,10 +66,15 @@ export async function shareServices(
     notes = inheritanceNotes(shared, terms, entries)
     return permit(next)
   }
+  const reviewChanges = previewed && ((changes: ShareChange[]) => demandPreviewed(previewed, 'entries', diffOf(changes)))
   const changes = await (hosted
-    ? commitAppShare({ ...hosted, service: services[0]!, callers, terms, isDryRun: dryRun }, { tables, configEntries }, review)
-    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun))
-  return { ...shared, changes, differences: diffOf(changes), replacesTerms: changes.some(replacesTerms), notes }
+    ? commitAppShare(
+        { ...hosted, service: services[0]!, callers, terms, isDryRun: dryRun, reviewChanges },
+        { tables, configEntries },
+        review,
+      )
+    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun, { review: reviewChanges }))
+  return { ...shared, expiresAt, changes, differences: diffOf(changes), replacesTerms: changes.some(replacesTerms), notes }
 }
 
 function isActive(entry: ServiceIntentions | undefined, caller: PeerCaller): boolean {

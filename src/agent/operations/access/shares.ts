@@ -39,6 +39,7 @@ export async function share(call: AccessRequest, request: Share): Promise<{ resu
   const result: ShareResult = {
     ...diffed(shared.differences),
     Warnings: entryWarnings(call, changes),
+    ExpiresAt: shared.expiresAt,
     ...(shared.replacesTerms && { ReplacesTerms: true }),
   }
   // After a dry run, the warnings must be about the entries as they would be.

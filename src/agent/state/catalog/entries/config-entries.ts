@@ -56,6 +56,8 @@ export interface ShareChange {
   after: ShareEntry
 }
 
+export type ShareReview = ((changes: ShareChange[]) => void) | undefined
+
 interface ChangeOptions {
   isDryRun?: boolean
   /**
@@ -156,15 +158,15 @@ export class ConfigEntries {
 
   /**
    * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
-   * returns the entries that differ.
+   * returns the entries that differ. `review` gets the computed entries in each attempt, and may throw to refuse them.
    */
   async changeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
     isDryRun = false,
-    alongside?: () => Alongside,
+    { alongside, review }: Pick<ChangeOptions, 'alongside'> & { review?: ShareReview } = {},
   ): Promise<ShareChange[]> {
     await this.reviewAccess?.(compute(withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(asWritten))
-    return this.#changeShares(compute, { isDryRun, alongside })
+    return this.#changeShares(compute, { isDryRun, alongside, review })
   }
 
   /** Stores the imported-services entries that `edit` returns, in one transaction. `edit` reads the stored entries by their names. */
@@ -195,11 +197,18 @@ export class ConfigEntries {
 
   async #changeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
-    options: ChangeOptions,
+    { review, ...options }: ChangeOptions & { review?: ShareReview },
     suspends?: (entries: ChangeView) => Suspension[],
   ): Promise<ShareChange[]> {
     // An expansion depends on other entries, so the former entries are expanded before any of them changes.
     const former = new Map<ConfigEntry | undefined, ShareEntry | undefined>()
+    const changesOf = (written: Written<{ given: ShareEntry; entry: ShareEntry | undefined }>[]): ShareChange[] => {
+      const { expand } = changeView(this.#tables)
+      return written.map(({ before, change }) => ({
+        ...(before && { before: former.get(before) ?? expand(before as ShareEntry) }),
+        after: expand(change.entry ?? change.given),
+      }))
+    }
     const written = await this.#change(options, view => {
       const suspensions = suspends?.(view) ?? []
       const peers = suspensions.map(each => each.peer)
@@ -215,13 +224,10 @@ export class ConfigEntries {
             : kind === 'exported-services' && entry.services.length === 0 && !entry.meta
         return { kind, name, given: entry, entry: isEmpty ? undefined : keepClaims(stored, this.#checked(entry, stored), peers) }
       })
+      review?.(changesOf(entries.map(change => ({ before: view.entry(change.kind, change.name), change }))))
       return { entries, suspensions }
     })
-    const { expand } = changeView(this.#tables)
-    return written.map(({ before, change }) => ({
-      ...(before && { before: former.get(before) ?? expand(before as ShareEntry) }),
-      after: expand(change.entry ?? change.given),
-    }))
+    return changesOf(written)
   }
 
   /**

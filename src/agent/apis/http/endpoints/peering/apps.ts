@@ -21,6 +21,7 @@ import { demandAppName, proxyPorts, resolveApp } from '../../../../operations/ap
 import { partnersFormat } from '../../../../state/catalog/open-store.ts'
 import { amqpNotes } from '../../../../mesh/sharing/local-partners.ts'
 import { forgetApp, presentApp, sharedAs, otherHosts } from '../../../../mesh/sharing/apps.ts'
+import { demandPreviewed } from '../../../../mesh/sharing/previewed.ts'
 import { sharingView } from '../../../../mesh/sharing/sharing-view.ts'
 import { appOf } from '../../../../mesh/snapshots/sidecar.ts'
 import { sharingSource } from '../../../../operations/access/sharing-source.ts'
@@ -47,12 +48,13 @@ const shareStep = clusterStep(
     if (older.length > 0)
       throw new MeshError('conflict', `The servers ${older.join(', ')} would let partners choose the app's site; update them first.`)
     const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
+    const proxy = withChange(before ?? ProxyConfig.parse({}), { app })
+    const ofApp = differences(before ? appStatements(service, before, formerProtocol) : [], appStatements(service, proxy, ''))
+    demandPreviewed(request.previewed, 'host', ofApp)
     const { result, changes } = await share(call, { ...request, services: [service], hosted: { node, app } })
     const changed = new EntrySet(changes.map(each => each.after)).get('service-defaults', service)
     const defaults = changed ?? tables.configEntry('service-defaults', service).value!
-    const proxy = withChange(before ?? ProxyConfig.parse({}), { app })
     const sidecar = NodeService.parse({ kind: 'connect-proxy', id: '', service, proxy })
-    const ofApp = differences(before ? appStatements(service, before, formerProtocol) : [], appStatements(service, proxy, ''))
     Object.assign(result, joinedDiffs(diffed(ofApp), result))
     result.Warnings.push(...amqpNotes([{ service: sidecar }]))
     for (const other of otherHosts(node, service, tables))

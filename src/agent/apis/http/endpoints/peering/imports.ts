@@ -9,6 +9,7 @@ import { ImportRequest, type ImportResult, UnimportRequest } from '../../../../.
 import { importsPath } from '../../../../../wire/sharing/imports.ts'
 import { importRows } from '../../../../mesh/sharing/import-rows.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'
+import { demandPreviewed } from '../../../../mesh/sharing/previewed.ts'
 import { closedPortDiff, unimportServices } from '../../../../mesh/sharing/unimport.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
 import { sharingParts, viewerOf } from '../../../../operations/access/sharing-source.ts'
@@ -23,12 +24,14 @@ import { type Call, type Route, route } from '../../route.ts'
 const texts = { prefix: 'Request decode failed' }
 
 async function put(call: Call) {
-  const { services, callers, hosts, allowedOrigins: origins, allPeers, dryRun } = decodeBody(call.body, ImportRequest, texts)
+  const { services, callers, hosts, allowedOrigins: origins, allPeers, dryRun, previewed } = decodeBody(call.body, ImportRequest, texts)
   if (!dryRun) call.caller.demand('mesh', 'write')
   if (services.length === 0 || !(callers ?? hosts ?? origins ?? allPeers))
     throw badRequest('name a service such as api@west, and its callers, hosts or origins')
   const request = { targets: readImportTargets(services), callers, hosts, origins, isForAllPeers: allPeers, isDryRun: dryRun }
-  const { differences, entries, notes } = await importServices(request, sharingParts(call))
+  const { differences, entries, notes } = await importServices(request, sharingParts(call), changes =>
+    demandPreviewed(previewed, 'entries', changes),
+  )
   return json({
     ...diffed(differences),
     Warnings: notes,

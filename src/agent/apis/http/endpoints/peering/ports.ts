@@ -19,6 +19,7 @@ import { demandFreePort, findFreePort, isAutoPort, isPortOpen, requestedPort } f
 import { storedImportsOf } from '../../../../state/catalog/tables/stored-imports.ts'
 import { demandManagedName } from '../../../../mesh/sharing/apps.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'
+import { demandPreviewed } from '../../../../mesh/sharing/previewed.ts'
 import { closedPortDiff, unimportServices } from '../../../../mesh/sharing/unimport.ts'
 import { listenOf, peerMetaOf, peerProtocol } from '../../../../mesh/snapshots/upstreams.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
@@ -53,6 +54,7 @@ const importStep = clusterStep(
         throw badRequest(advised`There is no peer ${peer}. "isthmus peering list" shows the names, and "${isthmus`accept FILE`}" adds one.`)
       if (!dryRun && tables.pendingChanges.get(askedNode(call), hostService).value?.closedPorts?.includes(portTarget(port)))
         throw new MeshError('conflict', `Another command has just closed the port of ${portTarget(port)}. To open it, repeat this one.`)
+      demandPreviewed(request.previewed, 'entries', changes)
     }
     const imported = await importServices(
       {
@@ -147,6 +149,8 @@ async function put(call: LocalCall) {
       call.caller.demand('mesh', 'write')
       port.localBindPort = await findFreePort(managed, busy => numberStep.run(call, { port, busy, dryRun: request.dryRun }))
     }
+    const ofPort = differences(before ? statementsOf(before) : [], statementsOf(port))
+    demandPreviewed(request.previewed, 'host', ofPort)
     const Warnings = [...planned.Warnings, ...(await demandFreePort(port, managed))]
     const steps = { isOpen: () => isPortOpen(port), commit: () => store(false) }
     const { Access, URL, ...imported } = request.dryRun
@@ -157,7 +161,7 @@ async function put(call: LocalCall) {
         `anyone who reaches ${hostPort(port.localBindAddress!, port.localBindPort!)} can call ${target} as this cluster, without credentials`,
       )
     return json({
-      ...joinedDiffs(imported, diffed(differences(before ? statementsOf(before) : [], statementsOf(port)))),
+      ...joinedDiffs(imported, diffed(ofPort)),
       Warnings,
       Access,
       Port: portLine(port),

@@ -1,0 +1,50 @@
+// Requests that carry the result of their dry run, as the forms of the web UI send them.
+import t, { type Test } from 'tap'
+import type { ShareResult } from '../../../../src/wire/sharing/shares.ts'
+import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
+
+async function scene(t: Test, path: string) {
+  const agent = await agentWithHttp({ grpc: false })
+  t.teardown(() => agent.close())
+  const send = async (method: string, body: object) => {
+    const response = await fetch(`${agent.url}/v1/isthmus/${path}`, { method, body: JSON.stringify(body) })
+    if (!response.ok) throw new Error(`${response.status} ${await response.text()}`)
+    return (await response.json()) as ShareResult
+  }
+  const preview = async (body: object) => {
+    const { Changes, Diff, ExpiresAt } = await send('PUT', { ...body, DryRun: true })
+    return { Changes: Changes.map(({ Kind }, at) => ({ Kind, Line: Diff[at] })), ExpiresAt }
+  }
+  return { send, preview }
+}
+
+const refusal = /^409 Nothing was saved/
+const share = { Services: ['api'], Callers: ['web@east'] }
+
+t.test('a share is not saved after its caller was revoked, even if its export stays', async t => {
+  const { send, preview } = await scene(t, 'shares')
+  await send('PUT', { ...share, Callers: ['web@east', 'cron@east'] })
+  const edit = { ...share, Limits: { RequestsPerSecond: 5 } }
+  const Previewed = await preview(edit)
+  await send('DELETE', share)
+  await t.rejects(send('PUT', { ...edit, Previewed }), { message: refusal })
+})
+
+t.test('a share is saved with its previewed expiry, whatever has changed for other callers', async t => {
+  const { send, preview } = await scene(t, 'shares')
+  await send('PUT', share)
+  const Previewed = await preview({ ...share, TTL: '1h' })
+  await send('PUT', { ...share, Callers: ['cron@east'] })
+  // The longer TTL stands for the time that has passed since the preview.
+  t.equal((await send('PUT', { ...share, TTL: '2h', Previewed })).ExpiresAt, Previewed.ExpiresAt)
+})
+
+t.test('an import is not saved if it would also undo a withdrawal', async t => {
+  const { send, preview } = await scene(t, 'imports')
+  const imported = { Services: ['db@west'], Callers: ['web'] }
+  await send('PUT', imported)
+  const edit = { ...imported, Hosts: ['db.west.example'] }
+  const Previewed = await preview(edit)
+  await send('DELETE', imported)
+  await t.rejects(send('PUT', { ...edit, Previewed }), { message: refusal })
+})

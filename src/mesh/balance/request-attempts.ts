@@ -288,7 +288,9 @@ export class RequestAttempts implements Affinity {
     const result = end === 'status' ? this.headResult : end === 'timeout' ? 'unanswered' : this.resultOfReset
     if (this.isTrial && isSafe && isOutage(result) && this.routing!.hasWorkingTarget) {
       this.endAttempt(result)
-      return (this.leavesTarget = true)
+      this.isTrial = false
+      this.leavesTarget = true
+      return true
     }
     const isNamed = end === 'status' ? this.isListed : this.policy.onNoResponse
     if (isNamed ? !isWhole : end === 'status' || !isSafe) return false

@@ -87,7 +87,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     const denied = authorizer.authorize(head, this) ?? this.enterQuotas(head)
     record.trace()
     const { self } = binding().plan
-    attempts.begin()
+    attempts.begin(undefined, startedMs)
     attempts.timeoutMs = self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs
     attempts.waitsLong = self.isManaged === true
     attempts.idleTimeoutMs = self.localIdleTimeoutMs

@@ -315,6 +315,8 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
     if (upstream?.served) recordRequest(upstream.served, outcome)
+    // A request that a limit has kept from any connection had no attempt. It still shows that its target has no room for moved calls.
+    if (outcome.reason === 'overflow' && upstream !== undefined && !this.attempts.isConnected) this.ended('overloaded')
     this.attempts.end(outcome)
     if (this.streamTimer !== undefined) clearTimeout(this.streamTimer)
     this.tried = this.routed = this.head = this.sent = this.streamTimer = undefined

@@ -1,7 +1,7 @@
 /** What the tests of the HTTP/1.1 code share: heads fed in pieces, and a served connection between real sockets with a plain TCP server. */
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net'
-import { defaultRetryLimits } from '../../../src/mesh/routing/balance-settings.ts'
-import { RequestAttempts, type AttemptEnd } from '../../../src/mesh/balance/request-attempts.ts'
+import { endpoint, upstream } from '../../support/upstream-share.ts'
+import { RequestAttempts, type AttemptEnd, type AttemptResponse } from '../../../src/mesh/balance/request-attempts.ts'
 import { BodyReader } from '../../../src/proxy/http1/body.ts'
 import type { Clock } from '../../../src/lib/clock.ts'
 import {
@@ -190,9 +190,15 @@ class TestAttempts extends RequestAttempts {
     super()
     this.#policy = of
     const { retries = 1, perTryMs = 0, statuses = [] } = of
-    this.begin({ ...defaultRetryLimits, retries, perTryMs, statuses })
+    this.begin()
+    this.enter(upstream({ retries, perTryMs, statuses }).share)
     this.timeoutMs = timeoutMs
     this.idleTimeoutMs = idleTimeoutMs
+  }
+
+  override responded(head: AttemptResponse): boolean {
+    this.connected(endpoint, this.attemptId)
+    return super.responded(head)
   }
 
   override retryAfter(end: AttemptEnd, isSafe: boolean, isWhole: boolean): boolean {

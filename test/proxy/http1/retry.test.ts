@@ -61,9 +61,9 @@ t.test('a status that is declined in pieces, after an interim response, does not
   client.socket.destroy()
 })
 
-t.test('a request that was sent and is not idempotent, or has a body, is never sent twice', async t => {
+t.test('a request that was sent and is not idempotent, or has a body, is not sent twice without a condition', async t => {
   for (const method of ['POST', 'PATCH', 'LOCK', 'PUT', 'DELETE']) {
-    const retry = policy({ statuses: [503], perTryMs: 40 })
+    const retry = policy({ statuses: [502], perTryMs: 40 })
     const seen: string[] = []
     const behave = ['destroy', 'status', 'silence'] as const
     const served = await raw(
@@ -81,9 +81,9 @@ t.test('a request that was sent and is not idempotent, or has a body, is never s
     t.match(await client(), /^HTTP\/1\.1 504 /, method)
     t.same([seen.length, retry.retried], [3, []], `${method} is seen once each time`)
   }
-  const retry = policy({ statuses: [503] })
+  const retry = policy()
   let bare = 0
-  const served = await raw(t, socket => void (bare++, socket.write(status(503))), { authorize: () => ({ retry }) })
+  const served = await raw(t, socket => void (bare++, socket.destroy()), { authorize: () => ({ retry }) })
   await once(served.port, 'POST / HTTP/1.1\r\nHost: api\r\nConnection: close\r\n\r\n')
   t.equal(bare, 1, 'a POST without a body is not idempotent either')
   await once(served.port, 'DELETE / HTTP/1.1\r\nHost: api\r\nConnection: close\r\n\r\n')

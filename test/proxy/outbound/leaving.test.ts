@@ -95,6 +95,28 @@ t.test('while some calls move, those of a user stay together', async t => {
   t.ok(users.filter(each => each.includes(',')).length <= 5, 'only a trial separates the calls of a user')
 })
 
+t.test('calls return from a target whose circuit breaker refuses them', async t => {
+  const { port, askAll, behave, backup, seenByApi } = await start(t, 'http', [
+    failover,
+    {
+      Kind: 'service-router',
+      Name: 'api',
+      Routes: [{ Match: { HTTP: { PathExact: '/hold' } }, Destination: { Service: 'backup', RequestTimeout: '1h' } }],
+    },
+    { Kind: 'service-defaults', Name: 'web', UpstreamConfig: { Defaults: { Limits: { MaxConcurrentRequests: 1 } } } },
+  ])
+  backup.behave = () => 'silence'
+  void call(port, '/hold').catch(String)
+  await until(() => backup.seen.length === 1)
+  behave(() => (seenByApi() % 4 === 0 ? 503 : 200))
+  const answers = await askAll(300, '/', {}, 'order')
+  t.ok(
+    answers.some(({ headers }) => headers['x-isthmus-overloaded']),
+    'the limit refuses moved calls',
+  )
+  t.ok(failures(answers) < 130, `about as many calls fail as without failover: ${failures(answers)} of 300`)
+})
+
 t.test('denials and rate limits do not make calls leave', async t => {
   const { askAll, behave, backup } = await start(t, 'http')
   for (const status of [403, 404, 429]) {

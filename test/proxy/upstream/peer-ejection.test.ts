@@ -45,8 +45,12 @@ for (const protocol of ['http', 'http2']) {
     const ejections = () => metricOf(scene.web, 'isthmus_proxy_ejections_total')
     await until(async () => (await ask(1)) === 0 && (await metricOf(scene.web, 'isthmus_proxy_dials_total')) >= 4)
     statuses[0] = 500
-    t.same([await ask(40), await ejections()], [10, 2], 'five errors on each of its two connections')
+    const errors = await ask(40)
+    t.ok(errors >= 10 && errors <= 12, 'about five errors on each of its two connections, while the others are known to work')
+    t.equal(await ejections(), 2, 'eject both')
     statuses[1] = 500
+    t.same([await ask(20), await ejections()], [20, 2], 'a 500 from every instance ejects no more')
+    statuses[1] = 503
     t.same([await ask(20), await ejections()], [20, 3], 'the last connection stays')
     statuses[1] = 200
     t.equal(await ask(4), 0)

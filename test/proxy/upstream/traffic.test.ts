@@ -305,7 +305,8 @@ t.test('an unwanted status is tried elsewhere, within the budget', async t => {
   const posted = [await call(port(), '/', { method: 'POST', body: 'x' }), await call(port(), '/', { method: 'POST', body: 'x' })]
   t.same(
     posted.map(each => each.status).toSorted((a, b) => a - b),
-    [200, 500],
+    [200, 200],
+    'a POST is retried too',
   )
   good.answer = () => undefined
   const earlier = good.heard.length

@@ -239,3 +239,25 @@ t.test('a second line of a header does not hide a denied value', { skip }, async
   t.equal(await status({ 'x-role': ['admin', 'user'], 'x-zone': ['a'] }), 403, 'before another')
   t.equal(await status({ 'x-zone': ['a', 'test'] }), 403, 'in an inverted condition')
 })
+
+t.test('evict fails while an Envoy, here or at a peer, accepts the revoked certificates', { skip }, async t => {
+  const token = 'root'
+  const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: token, default: token } }
+  const [own, other] = [await scene(t, { acl }), await startHost(t, 'east')]
+  await peer({ east: other.cluster, west: own.cluster })
+  const evict = async (service: string) => {
+    const created = await own.cluster.api('PUT', '/v1/acl/token', { ServiceIdentities: [{ ServiceName: service }] })
+    return own.cluster.cli('evict', (created.json as { AccessorID: string }).AccessorID)
+  }
+  await own.register({ Name: 'db', Port: 9, Connect: { SidecarService: {} } })
+  await own.intend('db', { web: 'allow' })
+  await startEnvoy(t, own.host, 'db-sidecar-proxy', { token })
+  const named = /Not confirmed: the proxy of db on dc1-1 is an Envoy/
+  t.match(await evict('web'), { code: 1, stderr: named }, 'a local Envoy that the workload may call')
+  t.match(await evict('job'), { code: 0, stderr: named }, 'one that it may not call is only a warning')
+
+  await other.cluster.api('PUT', '/v1/agent/service/register', { Name: 'stock', Port: 9, Connect: { SidecarService: {} } })
+  await other.cluster.cli('share', 'stock', '--with', 'job@west')
+  await startEnvoy(t, other, 'stock-sidecar-proxy')
+  t.match(await evict('job'), { code: 1, stderr: `Not confirmed: the peer ${eastName} has an Envoy` }, "a peer's Envoy")
+})

@@ -5,6 +5,7 @@ import { peerWays, type GatewayOffer, type PeerWay } from './peer-way.ts'
 import { Freshness } from './freshness.ts'
 import { Locality } from '../catalog/node.ts'
 import type { KnownTerms } from '../sharing/terms.ts'
+import { CertificateRevocation } from '../names/revoked-certificates.ts'
 import type { Guest } from './guest.ts'
 
 export const peeringStates = ['UNDEFINED', 'PENDING', 'ESTABLISHING', 'ACTIVE', 'FAILING', 'DELETING', 'TERMINATED'] as const
@@ -106,6 +107,8 @@ export type StoredPeering = Peering & {
   offer?: GatewayOffer
   /** The peer's report of which local callers may call its services, and with which limits. Only an isthmus peer sends it. */
   terms?: KnownTerms | undefined
+  /** Whether the proxies here enforce the peer's revoked certificates. The peer gets it with this cluster's trust bundle. */
+  ownConfirmation?: RevocationConfirmation | undefined
   /**
    * Acceptors only: whether calls reach the peer directly or over reverse sessions, which gateway detected that, and whether it was ever
    * `reverse`.
@@ -122,12 +125,26 @@ export function dialledServers({
   return { serverName: peerServerName, addresses: manualServerAddresses.length > 0 ? manualServerAddresses : peerServerAddresses }
 }
 
+const ListId = z.string().max(64)
+
+/** The revoked certificates that a cluster sends its peers. The sender derives `id` from them. */
+export const RevocationList = z.object({ id: ListId, revoked: z.array(CertificateRevocation) })
+export type RevocationList = z.infer<typeof RevocationList>
+
+/** The answer to the list with this `id`: whether all proxies that serve its sender enforce it. */
+export const RevocationConfirmation = z.object({ id: ListId, isEnforced: z.boolean() })
+export type RevocationConfirmation = z.infer<typeof RevocationConfirmation>
+
 /** A peer's CA roots, as the peer reports them. The first bundle fixes `trustDomain`. */
 export const TrustBundle = z.object({
   peer: z.string(),
   trustDomain: z.string(),
   rootPems: z.array(z.string()),
   exportedPartition: z.string().default(''),
+  /** Applies only to certificates that `rootPems` verify. Absent for Consul and for earlier releases. */
+  revocations: RevocationList.optional(),
+  /** The peer's answer to this cluster's list. */
+  confirmation: RevocationConfirmation.optional(),
 })
 export type TrustBundle = z.infer<typeof TrustBundle>
 

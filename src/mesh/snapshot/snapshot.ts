@@ -22,7 +22,7 @@ import { Tracing } from '../config/tracing-settings.ts'
 import { RequestNormalization } from '../config/entry-members.ts'
 import { ConsumerExports } from './consumer-exports.ts'
 import { Guest } from '../peering/guest.ts'
-import { CertificateRevocation } from './revoked-certificates.ts'
+import { CertificateRevocation } from '../names/revoked-certificates.ts'
 
 export { JwtProviderResource }
 export { names } from './resource-names.ts'
@@ -203,7 +203,7 @@ export const Roots = z.object({
   pems: z.array(z.string()),
   /** Local roots only: rises when a server takes over the cluster from a backup. */
   generation: z.number().optional(),
-  /** Local roots only: the revoked leaf certificates. */
+  /** The revoked leaf certificates of these roots. */
   revoked: z.array(CertificateRevocation).optional(),
 })
 export type Roots = z.infer<typeof Roots>

@@ -97,6 +97,7 @@ export class Terminator {
       logger: options.logger,
       alpn: (offered, servername) => chooseAlpn(offered, this.#serviceOf(servername)?.protocol ?? ''),
       rootsOf: socket => this.#rootsOf(normalizedServerName(socket.servername)),
+      revocationsOf: ({ realm }) => this.#plan!.roots.get(realm)?.revoked,
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
       helloWasRead: true,
       isDraining: () => this.#plan!.self.draining,
@@ -254,7 +255,7 @@ export class Terminator {
   /** Closes, drains or reauthorizes an open connection, as the new plan requires. */
   #review(caller: GatewayCaller): void {
     const { socket, service, served } = caller
-    // The service is no longer exported, or the peer's roots have changed.
+    // The service is no longer exported, the peer's roots have changed, or the certificate is revoked.
     if (!this.#tlsServer.isStillTrusted(caller)) return void socket.destroy()
     const servername = normalizedServerName(socket.servername)
     if (this.#serviceOf(servername) !== service || this.#former.has(servername) || this.#plan!.self.draining) served.drain()

@@ -8,7 +8,7 @@ import { LRUCache } from 'lru-cache'
 import { chainExpiryMs, isTrustedChain } from '../../lib/tls/certificate-chain.ts'
 import { certificateBlocks } from '../../lib/tls/pem.ts'
 import { parseSpiffeId, partitionOfId, realmOf, trustDomainOf, type Identity } from '../../mesh/names/spiffe.ts'
-import { isRevoked, type CertificateRevocation } from '../../mesh/snapshot/revoked-certificates.ts'
+import { isRevoked, type CertificateRevocation } from '../../mesh/names/revoked-certificates.ts'
 
 export interface PeerIdentity {
   /** The SPIFFE id, byte for byte as in the certificate. */

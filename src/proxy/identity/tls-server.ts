@@ -17,7 +17,9 @@ import type { ServedConnection } from '../io/served-connection.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import type { HandshakeTrust } from './handshake-trust.ts'
 import { authenticatePeer } from './peer-chain.ts'
-import type { PeerIdentity, RootsOf } from './peer-identity.ts'
+import { isRevokedLeaf, type PeerIdentity, type RootsOf } from './peer-identity.ts'
+import type { CertificateRevocation } from '../../mesh/names/revoked-certificates.ts'
+import { FailureLog } from '../telemetry/failure-log.ts'
 import { renewCertificates } from './renewal.ts'
 import { contextKey, contextOptions, type PresentedCertificate } from './tls.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
@@ -57,8 +59,8 @@ interface MeshAuthentication<C> {
   rootsOf(socket: TLSSocket): RootsOf | undefined
   /** Starts to serve an authenticated caller. Returning undefined closes the connection. */
   serve(socket: TLSSocket, tlsPeer: PeerIdentity): C | undefined
-  /** Checks a renewed certificate. `serve` must check the certificate of the handshake. */
-  isRevoked?(tlsPeer: PeerIdentity): boolean
+  /** Returns the revocations of the cluster that issued the caller's certificate, and never those of another. */
+  revocationsOf(tlsPeer: PeerIdentity): readonly CertificateRevocation[] | undefined
 }
 
 interface OwnAuthentication<C> {
@@ -114,6 +116,7 @@ export class TlsServer<C extends Accepted> {
   /** Cached TLS servers by group of callers. An entry of an earlier `revision` is reused only if its `key` is still the same. */
   readonly #servers = new RecentMap<{ server: Server; key: string; revision: number }>(maxContexts)
   readonly #callers = new Set<C>()
+  readonly #failures: FailureLog
   readonly #expiry: Watched = { check: () => this.#closeExpired() }
   #settings: Settings | undefined
   #revision = 0
@@ -122,6 +125,7 @@ export class TlsServer<C extends Accepted> {
 
   constructor(options: TlsServerOptions<C>) {
     this.#options = options
+    this.#failures = new FailureLog(options.logger)
   }
 
   get callers(): ReadonlySet<C> {
@@ -159,7 +163,12 @@ export class TlsServer<C extends Accepted> {
   /** Whether the caller of an open connection would still be accepted. */
   isStillTrusted({ socket }: C): boolean {
     const rootsOf = 'rootsOf' in this.#options ? this.#options.rootsOf(socket) : undefined
-    return rootsOf !== undefined && authenticatePeer(socket, rootsOf).ok
+    const result = rootsOf && authenticatePeer(socket, rootsOf)
+    return result?.ok === true && !this.isRevoked(result.tlsPeer)
+  }
+
+  isRevoked(tlsPeer: PeerIdentity): boolean {
+    return 'rootsOf' in this.#options && isRevokedLeaf(this.#options.revocationsOf(tlsPeer), tlsPeer.chain[0]!, tlsPeer.uri)
   }
 
   drain(): void {
@@ -263,6 +272,11 @@ export class TlsServer<C extends Accepted> {
       this.#countRefused('tls', socket, 'CERT_HAS_EXPIRED')
       return undefined
     }
+    if (this.isRevoked(tlsPeer)) {
+      this.#countRefused('untrusted', socket)
+      this.#failures.report('info', '', `refused a revoked certificate of ${tlsPeer.uri}`)
+      return undefined
+    }
     const caller = authentication.serve(socket, tlsPeer)
     if (caller) this.#allowRenewal(caller, tlsPeer, authentication)
     return caller
@@ -277,7 +291,7 @@ export class TlsServer<C extends Accepted> {
       own: () => this.#settings!.identity,
       nowMs: () => this.#nowMs(),
       rootsOf: (realm, trustDomain) => authentication.rootsOf(socket)?.(realm, trustDomain),
-      refusalOf: renewed => (authentication.isRevoked?.(renewed) ? 'it is revoked' : undefined),
+      refusalOf: renewed => (this.isRevoked(renewed) ? 'it is revoked' : undefined),
       drain: () => served.drain(),
       warn: text => logger.warn({ door: direction }, text),
     })

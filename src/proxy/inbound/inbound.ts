@@ -41,7 +41,7 @@ import { linkLimits } from '../link/timing.ts'
 import { serveMux } from '../mux/mux-connection.ts'
 import type { MuxStream } from '../mux/stream.ts'
 import { sidecarTrust } from '../identity/handshake-trust.ts'
-import { isRevokedLeaf, readBundle, type PeerIdentity } from '../identity/peer-identity.ts'
+import { readBundle, type PeerIdentity } from '../identity/peer-identity.ts'
 import { useSharedBuffer } from '../../lib/node-internals/socket-reads.ts'
 import { normalizedServerName, remoteOf, TlsServer, type Caller, type EarliestTime } from '../identity/tls-server.ts'
 import { chooseAlpn, muxProtocol, tcpMuxProtocol } from '../identity/tls.ts'
@@ -187,7 +187,11 @@ export class Inbound {
         return roots && (realm => (roots.has(realm) ? readBundle(roots.get(realm)!.pems) : undefined))
       },
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
-      isRevoked: tlsPeer => this.#isRevoked(tlsPeer),
+      revocationsOf: ({ trustDomain, realm }) => {
+        const { roots, self } = options.binding()!.plan
+        // The local roots cover all partitions. Two peers can share a trust domain, so a peer's roots are found by realm.
+        return roots.get(trustDomain === self.trustDomain ? trustDomain : realm)?.revoked
+      },
       cpuBudget: options.callerBudget,
       helloWasRead: false,
       isDraining: ({ port }) => port === undefined && this.#options.binding()?.plan.self.draining === true,
@@ -276,10 +280,6 @@ export class Inbound {
 
   /** Serves an authenticated caller by the protocol of the service. */
   #serve(socket: TLSSocket, tlsPeer: PeerIdentity): InboundCaller | undefined {
-    if (this.#isRevoked(tlsPeer)) {
-      this.#failures.report('info', '', `refused a revoked certificate of ${tlsPeer.uri}`)
-      return this.#reject(socket, 'untrusted')
-    }
     const outside = this.#outsideOf(socket)
     if (this.#options.outsideOf && !outside) return undefined
     const { self } = this.#options.binding()!.plan
@@ -299,10 +299,6 @@ export class Inbound {
     this.#options.callerBudget?.add(socket)
     const served = this.#connectionOf(socket, tlsPeer, protocol, { outside, furtherPort })
     return { socket, tlsPeer, protocol, outside, port, isFurtherPort: furtherPort !== undefined, served }
-  }
-
-  #isRevoked({ trustDomain, uri, chain }: PeerIdentity): boolean {
-    return isRevokedLeaf(this.#options.binding()!.plan.roots.get(trustDomain)?.revoked, chain[0]!, uri)
   }
 
   #portIn(servername: unknown): number | undefined {
@@ -547,7 +543,7 @@ export class Inbound {
     for (const caller of this.#tlsServer.callers) {
       const { socket, served, tlsPeer } = caller
       const isFormer = isForeignCaller(forOpenRequests, tlsPeer.uri)
-      if (hasOtherTrust(tlsPeer.realm) && (this.#isRevoked(tlsPeer) || (!isFormer && !this.#tlsServer.isStillTrusted(caller)))) {
+      if (hasOtherTrust(tlsPeer.realm) && (this.#tlsServer.isRevoked(tlsPeer) || (!isFormer && !this.#tlsServer.isStillTrusted(caller)))) {
         cutConnection(socket, served.isUnframed)
         continue
       }

@@ -3,7 +3,7 @@
  *
  * A dialer announces support with an extra field, the "mark", in its Open message. The mark also carries its cluster's leadership term. An
  * acceptor that sees the mark replies with a marked Heartbeat. With its mark, each side also asks for the terms of its shares
- * (peer-terms.ts), and for the keys of instances (peer-instances.ts).
+ * (peer-terms.ts), for the keys of instances (peer-instances.ts), and for revoked certificates (peer-revocations.ts).
  *
  * From then on, Heartbeats carry digest requests, digests with the sender's time, and requests to resend buckets (groups of resources that
  * are hashed together). A digest identifies the request that it answers, and confirms the state after that request was sent, so network
@@ -34,12 +34,14 @@ const seenField = 1007
 const buildField = 1008
 const checksumField = 1009
 const instancesField = 1010
+const revocationsField = 1011
 const tagOf = (field: number, type: number) => (field << 3) | type
 const markTag = tagOf(markField, WireType.Varint)
 const termTag = tagOf(termField, WireType.Varint)
 const openTermsTag = tagOf(openTermsField, WireType.Varint)
 const termsTag = tagOf(termsField, WireType.Varint)
 const instancesTag = tagOf(instancesField, WireType.Varint)
+const revocationsTag = tagOf(revocationsField, WireType.Varint)
 const digestTag = tagOf(digestField, WireType.LengthDelimited)
 const resendTag = tagOf(resendField, WireType.LengthDelimited)
 const requestTag = tagOf(requestField, WireType.Varint)
@@ -65,7 +67,7 @@ const resendBytes = Math.ceil(bucketCount / 8)
 
 /** Adds the mark to an Open. `term` increases with each election in the dialer's cluster, and is 0 for a cluster with one server. */
 export function markOpen(open: ReplicationMessage_Open, term = 0): ReplicationMessage_Open {
-  const mark = { [markTag]: [number(version)], [openTermsTag]: [number(1)], [instancesTag]: [number(1)] }
+  const mark = { [markTag]: [number(version)], [openTermsTag]: [number(1)], [instancesTag]: [number(1)], [revocationsTag]: [number(1)] }
   return { ...open, _unknownFields: term === 0 ? mark : { ...mark, [termTag]: [new BinaryWriter().uint64(term).finish()] } }
 }
 
@@ -115,14 +117,19 @@ export function isMarked(open: ReplicationMessage_Open): boolean {
 export interface Extensions {
   terms: boolean
   instances: boolean
+  revocations: boolean
 }
 
 /** Reads an Open of a dialer, or a marked Heartbeat of an acceptor. Returns undefined for a message that asks for nothing. */
 export function extensionsOf({ Payload: payload }: ReplicationMessage): Extensions | undefined {
   if (payload?.$case !== 'open' && payload?.$case !== 'heartbeat') return undefined
   const asks = (tag: number) => numberOf(payload.value._unknownFields?.[tag]) === 1
-  const [terms, instances] = [asks(payload.$case === 'open' ? openTermsTag : termsTag), asks(instancesTag)]
-  return terms || instances ? { terms, instances } : undefined
+  const [terms, instances, revocations] = [
+    asks(payload.$case === 'open' ? openTermsTag : termsTag),
+    asks(instancesTag),
+    asks(revocationsTag),
+  ]
+  return terms || instances || revocations ? { terms, instances, revocations } : undefined
 }
 
 /** Announces support of digests, without a digest. */
@@ -130,6 +137,7 @@ export const markedHeartbeat: ReplicationMessage = heartbeatWith({
   [digestTag]: bytes(new Uint8Array(0)),
   [termsTag]: number(1),
   [instancesTag]: number(1),
+  [revocationsTag]: number(1),
 })
 
 /** Requests a digest of the current state. Requests are numbered from 1 on each stream. */

@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
-import type { AddressInfo } from 'node:net'
+import { connect, type AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
 import { advised } from '../../support/scenes/advised.ts'
@@ -15,7 +15,7 @@ import { registerWeb } from '../../support/scenes/two-clusters.ts'
 t.setTimeout(600_000)
 
 const directory = temporaryDirectory('evict')
-const [https, grpc_tls, server, upstream, strayUpstream, hostPort, gateway, fromPeer] = await freePorts(8)
+const [https, grpc_tls, server, upstream, strayUpstream, hostPort, gateway, fromPeer, eastGateway] = await freePorts(9)
 const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
 
 function begin(host: string, words: string) {
@@ -91,14 +91,65 @@ t.test('a stray workload is named, and evicted with its token', async t => {
   t.equal(evicted.code, 0)
   t.strictSame(await answers(), new Set(['own']), 'the next calls reach only the other instance')
   t.notOk((await answers(fromPeer)).has('stray'), "the gateway has closed the peer's connections to it")
-  const validUntil = Date.parse(/peers accept them until (\S+) at the latest/.exec(evicted.output)![1]!)
-  t.equal(Math.round((validUntil - Date.now()) / 3_600_000), 72, 'its certificate is valid for the lifetime of a leaf')
   t.equal(await answerAt(strayUpstream), undefined, 'its certificate is refused in its own cluster')
 
   await stray.stop('SIGKILL')
   const again = begin('stray', `sidecar ${words}`)
   await until('it is refused', async () => /ACL not found|refused/.test(again.log()))
   t.notMatch((await isthmus('catalog nodes')).output, 'api--stray', 'it cannot register again')
+})
+
+t.test('a peer refuses an evicted workload, or is named', async t => {
+  await east.api('PUT', '/v1/agent/service/register', { Name: 'stock', Port: await app('stock'), Connect: { SidecarService: {} } })
+  await Promise.all([
+    east.proxy('gateway', 'gateway', '--address', `127.0.0.1:${eastGateway}`),
+    east.proxy('stock', 'sidecar', '--for', 'stock'),
+  ])
+  await east.cli('share', 'stock', '--with', 'till@west')
+  const till = async (host: string) => {
+    const [port] = await freePorts(1)
+    const { path } = await joinToken('--service till')
+    await sidecar(host, `--join ${path} --as till --node till--${host} --port 9 --upstream stock@east:${port}`)
+    await until(`${host} calls the peer`, async () => (await answerAt(port)) === 'stock')
+    return port!
+  }
+  const [a, b, c] = [await till('a'), await till('b'), await till('c')]
+  const isProblem = async (node: string) => (await isthmus('check')).output.includes(`"evict ${node}" do not hold at east`)
+
+  await t.test('a connected peer has refused it when the command succeeds', async t => {
+    const open = connect(a, '127.0.0.1').on('error', () => {})
+    open.write('GET / HTTP/1.1\r\nhost: stock\r\n\r\nGET / HTTP/1.1\r\n')
+    await once(open, 'data')
+    t.match(await isthmus('evict till--a'), { code: 0 })
+    t.equal(await answerAt(a), undefined, 'its next call fails')
+    await until('its open connection is closed', async () => open.closed)
+    t.equal(await answerAt(b), 'stock', 'another instance of its service still calls')
+  })
+
+  await t.test('a peer whose sidecar does not confirm is a problem until it does', async t => {
+    const { child } = east.proxies.get('stock')!
+    child.kill('SIGSTOP')
+    const evicted = await isthmus('evict till--b')
+    const wasProblem = await isProblem('till--b')
+    child.kill('SIGCONT')
+    t.match(evicted, { code: 1, output: /Not confirmed: the peer east has / })
+    t.equal(wasProblem, true, 'check reports the peer')
+    await until('the problem has ended', async () => !(await isProblem('till--b')))
+    t.equal(await answerAt(b), undefined, 'the peer then refuses the workload')
+  })
+
+  await t.test('a disconnected peer refuses it once it is back', async t => {
+    await east.killAgent()
+    const { code, output } = await isthmus('evict till--c')
+    t.equal(code, 1, 'the command fails')
+    const validUntil = Date.parse(
+      /the peer east is not connected, so it may accept the revoked certificates until (\S+)\./.exec(output)![1]!,
+    )
+    t.equal(Math.round((validUntil - Date.now()) / 3_600_000), 72, 'it names the peer, and the lifetime of a leaf')
+    await east.restartAgent()
+    await until('the problem has ended', async () => !(await isProblem('till--c')))
+    t.equal(await answerAt(c), undefined, 'the peer refuses the workload')
+  })
 })
 
 t.test('the deletion of a token names the proxy that keeps serving', async t => {

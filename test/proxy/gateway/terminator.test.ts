@@ -276,6 +276,19 @@ t.test('what is taken back ends at once', async t => {
   await t.rejects(late('GET / HTTP/1.1\r\nhost: api\r\n\r\n'), { code: 'ECONNRESET' }, 'as a name that does not exist')
 })
 
+t.test('a certificate that its peer has revoked loses its connection, and gets no other', async t => {
+  const scene = await startEnding(t)
+  const request = 'GET / HTTP/1.1\r\nhost: api\r\n\r\n'
+  const ended = (await startSessionless(scene))(request, 'never')
+  await until(() => scene.apiApp.seen.length === 1)
+  const revoked = [{ partition: 'default', position: Number.MAX_VALUE, untilMs: 0 }]
+  const roots = { trustDomain: eastDomain, peer: 'partner-east', exportedPartition: '', pems: [scene.eastRoot.certPem], revoked }
+  scene.west.tell('gateway', [['roots', 'partner-east', roots]])
+  await within('the open connection is closed', ended)
+  await (await startSessionless(scene))(request).catch(() => {})
+  t.equal(scene.apiApp.seen.length, 1, 'the request of a new connection does not reach the app')
+})
+
 t.test('a gateway that is asked to end says so to whoever can hear it', async t => {
   const scene = await startEnding(t)
   const agent = new Agent({ keepAlive: true })

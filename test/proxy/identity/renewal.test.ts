@@ -244,6 +244,38 @@ t.test('a revocation applies to the renewed certificate', async t => {
   t.pass('its later revocation closes the connection')
 })
 
+t.test("a peer's revocations apply to its own certificates, and to no others", async t => {
+  const scene = await started(t)
+  const { mint, west, eastRoot, westRoot } = scene
+  const revoked = [{ partition: 'default', position: Number.MAX_VALUE, untilMs: 0 }]
+  const tell = async (resources: Parameters<typeof west.tell>[1]) => {
+    west.tell('db-sidecar-proxy', resources)
+    await nextCheck().then(nextCheck)
+  }
+  const ofPartition = serviceId(eastDomain, 'east', 'web', 'shop')
+  const shop = { ...eastOf(eastRoot), peer: 'shop', exportedPartition: 'shop' }
+  const sources = [source('job', 'allow', undefined, 'db'), ...['partner-east', 'shop'].map(peer => source('web', 'allow', peer, 'db'))]
+  await tell([
+    ['self', 'db-sidecar-proxy', sidecarSelf('west', 'db', 'tcp', scene.dbApp.port, { inboundPeers: ['partner-east', 'shop'] })],
+    ['roots', 'shop', shop],
+    ['intentions', 'db', { sources }],
+  ])
+  const ofEast = await callDb(scene, await mint.leaf(eastRoot, { san: `URI:${webId}` }))
+  const ofShop = await callDb(scene, await mint.leaf(eastRoot, { san: `URI:${ofPartition}` }), {
+    servername: externalSni('db', 'shop', westDomain),
+  })
+  const local = await callDb(scene, await mint.leaf(westRoot, { san: `URI:${serviceId(westDomain, 'west', 'job')}` }))
+  await tell([['roots', 'partner-east', { ...eastOf(eastRoot), revoked }]])
+  await until(() => ofEast.session.isClosed)
+  t.equal(await local.isOpen(), true, 'a local caller stays connected')
+  t.equal(await ofShop.isOpen(), true, 'so does the caller of another peer with the same trust domain')
+  await tell([['roots', 'shop', { ...shop, revoked }]])
+  await t.resolves(
+    until(() => ofShop.session.isClosed),
+    'the list of that peer closes its connection',
+  )
+})
+
 t.test('a refused proof is accepted once its root arrives, or else its session is drained before the expiry', async t => {
   const scene = await started(t)
   const { mint, west, eastRoot } = scene

@@ -21,20 +21,23 @@ const { requestSerialize, requestDeserialize } = peerStreamService.streamResourc
 const travel = (message: ReplicationMessage) => requestDeserialize(requestSerialize(message))
 const open: ReplicationMessage_Open = { PeerID: 'id', StreamSecretID: 's', Remote: undefined }
 
-void t.test('the mark of an Open and its requests for terms and instance keys are nine bytes behind what Consul has', async t => {
-  const hex = (value: ReplicationMessage_Open) => requestSerialize({ Payload: { $case: 'open', value } }).toString('hex')
-  t.equal(hex(open), '0a070a026964120173')
-  t.equal(hex(markOpen(open)), '0a100a026964120173c03e02d03e01903f01')
-  const back = travel({ Payload: { $case: 'open', value: markOpen(open) } }).Payload
-  t.equal(back?.$case === 'open' && isMarked(back.value), true)
-  t.equal(isMarked(open), false)
-  for (const raw of ['', '01', '03', '8102', '8080808080808080808080']) {
-    t.equal(isMarked({ ...open, _unknownFields: { 8000: [Buffer.from(raw, 'hex')] } }), false, raw)
-  }
-})
+void t.test(
+  'the mark of an Open and its requests for terms, instance keys and revocations are twelve bytes behind what Consul has',
+  async t => {
+    const hex = (value: ReplicationMessage_Open) => requestSerialize({ Payload: { $case: 'open', value } }).toString('hex')
+    t.equal(hex(open), '0a070a026964120173')
+    t.equal(hex(markOpen(open)), '0a130a026964120173c03e02d03e01903f01983f01')
+    const back = travel({ Payload: { $case: 'open', value: markOpen(open) } }).Payload
+    t.equal(back?.$case === 'open' && isMarked(back.value), true)
+    t.equal(isMarked(open), false)
+    for (const raw of ['', '01', '03', '8102', '8080808080808080808080']) {
+      t.equal(isMarked({ ...open, _unknownFields: { 8000: [Buffer.from(raw, 'hex')] } }), false, raw)
+    }
+  },
+)
 
 void t.test('what rides on a heartbeat arrives', async t => {
-  t.equal(requestSerialize(markedHeartbeat).toString('hex'), '2a09c23e00e83e01903f01')
+  t.equal(requestSerialize(markedHeartbeat).toString('hex'), '2a0cc23e00e83e01903f01983f01')
   t.same(readHeartbeat(travel(markedHeartbeat)), { marked: true, digest: undefined, answers: 0, digestRequest: 0, resend: [] })
   const hashes = Buffer.alloc(bucketCount * bucketBytes, 7)
   const digest = digestHeartbeat(hashes, 300)

@@ -23,7 +23,7 @@ import { LeafCache } from './leaf-cache.ts'
 import { RootKeeper, type RootKeeperOptions } from './root-keeper.ts'
 import { chainOf, signerOf, signingEndMs, validityOf, type SigningRoot } from './root.ts'
 import { revocationOps } from './revocation.ts'
-import { isRevoked } from '../../../mesh/snapshot/revoked-certificates.ts'
+import { isRevoked } from '../../../mesh/names/revoked-certificates.ts'
 
 export interface SignedLeaf {
   /** The leaf, then the chain of its issuer and the cross-certificates that lead to former roots. */

@@ -1,7 +1,7 @@
-/** Marks leaf certificates with their holder, and stores revocations of those marks (mesh/snapshot/revoked-certificates.ts). */
+/** Marks leaf certificates with their holder, and stores revocations of those marks (mesh/names/revoked-certificates.ts). */
 import { hash } from 'node:crypto'
 import { MeshError } from '../../../lib/errors.ts'
-import { markLength, type CertificateRevocation } from '../../../mesh/snapshot/revoked-certificates.ts'
+import { markLength, type CertificateRevocation } from '../../../mesh/names/revoked-certificates.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { putRecord } from '../../state/catalog/commit.ts'
 import { keys } from '../../state/catalog/keys.ts'

@@ -12,6 +12,7 @@ import { externalSni } from '../../../mesh/names/sni.ts'
 import { meshGatewayId, serviceId } from '../../../mesh/names/spiffe.ts'
 import type { Extensions } from '../../../wire/peering/freshness.ts'
 import { withKeyedInstances } from '../../../wire/peering/peer-instances.ts'
+import { listForPeers, withRevocations, type PeerRevocations } from '../../../wire/peering/peer-revocations.ts'
 import { withTerms } from '../../../wire/peering/peer-terms.ts'
 import { withOffer } from '../../../wire/peering/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../../wire/gen/peering.ts'
@@ -211,13 +212,16 @@ export class Exporter {
     const rootReading = ca.roots()
     const { roots } = note(rootReading)
     const terms = this.extensions?.terms ? this.#terms(rows, note) : undefined
+    const revocations = this.extensions?.revocations ? this.#revocations(note) : undefined
     const exported: ExportedResources = {
       names,
       list: this.#make(made, 'list', [names.join('\n'), terms], () =>
         ExportedServiceList.encode(withTerms({ Services: names }, terms)).finish(),
       ),
       services: this.#services,
-      bundle: this.#make(made, 'bundle', [rootReading.index], () => encodeBundle(ca.trustDomain, roots, tables.partitionName)),
+      bundle: this.#make(made, 'bundle', [rootReading.index, revocations?.revocations.id, JSON.stringify(revocations?.confirmation)], () =>
+        encodeBundle(ca.trustDomain, roots, tables.partitionName, revocations),
+      ),
     }
     const addresses = serverAddresses && note(serverAddresses())
     if (addresses && addresses.length > 0) {
@@ -242,6 +246,12 @@ export class Exporter {
     if (!isSameList(from, this.#madeTerms.from))
       this.#madeTerms = { from, json: JSON.stringify(termsFor(peer, rows, entries, limitOfPeer(mesh?.peerLimits, peer))) }
     return this.#madeTerms.json
+  }
+
+  #revocations(note: <T>(reading: Reading<T>) => T): PeerRevocations {
+    const { tables, peer } = this.#options
+    const { list } = listForPeers(note(tables.revoked()), tables.partitionName)
+    return { revocations: list, confirmation: note(tables.peering(peer))?.ownConfirmation }
   }
 
   #dependOn(shape: (readonly string[])[]): void {
@@ -417,9 +427,14 @@ function encodeNodes(nodes: WireInstance[]): Uint8Array {
   return ExportedService.encode({ Nodes: nodes }).finish()
 }
 
-function encodeBundle(trustDomain: string, roots: { rootCert: string }[], partition: string): Uint8Array {
+function encodeBundle(
+  trustDomain: string,
+  roots: { rootCert: string }[],
+  partition: string,
+  revocations: PeerRevocations | undefined,
+): Uint8Array {
   const ExportedPartition = otherPartition(partition, defaultPartition)
-  return PeeringTrustBundle.encode(
-    PeeringTrustBundle.fromPartial({ TrustDomain: trustDomain, RootPEMs: roots.map(root => selfIssued(root.rootCert)), ExportedPartition }),
-  ).finish()
+  const RootPEMs = roots.map(root => selfIssued(root.rootCert))
+  const bundle = PeeringTrustBundle.fromPartial({ TrustDomain: trustDomain, RootPEMs, ExportedPartition })
+  return PeeringTrustBundle.encode(withRevocations(bundle, revocations)).finish()
 }

@@ -9,6 +9,7 @@ import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 import { Operation, ExportedServiceList, type ReplicationMessage_Response } from '../../../wire/gen/peerstream.ts'
 import type { GatewayOffer } from '../../../mesh/peering/peer-way.ts'
 import type { Terms } from '../../../mesh/sharing/terms.ts'
+import { revocationsOf, type PeerRevocations } from '../../../wire/peering/peer-revocations.ts'
 import { termsOf } from '../../../wire/peering/peer-terms.ts'
 import { offerOf } from '../../../wire/peering/gateway-offer.ts'
 import { PeeringServerAddresses, PeeringTrustBundle } from '../../../wire/gen/peering.ts'
@@ -22,7 +23,7 @@ import type { Read } from './instance-codec.ts'
 export type Change =
   | { kind: 'service'; name: string; instances: CheckServiceNode[]; bytes: number }
   | { kind: 'list'; names: string[]; terms?: Terms }
-  | { kind: 'bundle'; trustDomain: string; rootPems: string[]; exportedPartition: string }
+  | ({ kind: 'bundle'; trustDomain: string; rootPems: string[]; exportedPartition: string } & Partial<PeerRevocations>)
   | { kind: 'addresses'; addresses: string[]; offer?: GatewayOffer }
 
 export interface Item {
@@ -145,6 +146,7 @@ function readResource(
           trustDomain: bundle.TrustDomain,
           rootPems: bundle.RootPEMs.map(pem => (pem.endsWith('\n') ? pem : `${pem}\n`)),
           exportedPartition: bundle.ExportedPartition,
+          ...revocationsOf(bundle),
         },
       }
     }

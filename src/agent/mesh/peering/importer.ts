@@ -151,7 +151,8 @@ export class Importer {
     return undefined
   }
 
-  async #storeBundle({ trustDomain, rootPems, exportedPartition }: Extract<Change, { kind: 'bundle' }>): Promise<StoreError | undefined> {
+  async #storeBundle(change: Extract<Change, { kind: 'bundle' }>): Promise<StoreError | undefined> {
+    const { trustDomain, rootPems, exportedPartition, confirmation } = change
     const { tables, records, peer, ownTrustDomain } = this.#options
     // Ignore the stored trust domain of a guest. It is only a placeholder, which is replaced when the guest is converted to a peer.
     const stored = tables.peering(peer).value?.guest ? undefined : tables.trustBundle(peer).value
@@ -179,7 +180,9 @@ export class Importer {
       if (isUnverified && (await records.owners.wouldInherit(bundle))) return this.#holdPeering()
       await records.peerKeys.remember(stored)
     }
-    await records.putTrustBundle(bundle)
+    // A bundle without a valid list lifts no revocation. It may come from a server of the peer that is not upgraded yet.
+    const revocations = change.revocations ?? (stored && isSameCluster(stored, bundle) ? stored.revocations : undefined)
+    await records.putTrustBundle({ ...bundle, ...(revocations && { revocations }), ...(confirmation && { confirmation }) })
     this.mayChangeTrustDomain = false
     return undefined
   }

@@ -22,8 +22,9 @@ const rootsOfBundle = new WeakMap<TrustBundle, Roots>()
 export function rootsOfPeer(peer: string, builder: SnapshotBuilder, context: SnapshotContext): boolean {
   const bundle = builder.read(context.tables.trustBundle(peer))
   if (bundle?.peer !== peer) return false
-  const { trustDomain, exportedPartition, rootPems } = bundle
-  if (!rootsOfBundle.has(bundle)) rootsOfBundle.set(bundle, { trustDomain, peer, exportedPartition, pems: rootPems })
+  const { trustDomain, exportedPartition, rootPems, revocations } = bundle
+  const revoked = revocations?.revoked.length ? { revoked: revocations.revoked } : undefined
+  if (!rootsOfBundle.has(bundle)) rootsOfBundle.set(bundle, { trustDomain, peer, exportedPartition, pems: rootPems, ...revoked })
   builder.add('roots', peer, rootsOfBundle.get(bundle)!)
   return true
 }

@@ -12,6 +12,7 @@ import type { OpenRestriction, OpenRestrictions, StoredRestriction } from '../..
 import type { Duty } from '../../nodes/servers/duties.ts'
 import { confirmChange, type EnforcingParts, type Unconfirmed } from './confirm-change.ts'
 import { isConcerned } from './confirmations.ts'
+import { lackingPeers } from './peer-confirmations.ts'
 
 export type RestrictingParts = EnforcingParts & { openRestrictions: OpenRestrictions }
 
@@ -63,8 +64,11 @@ async function reviewRestrictions(parts: RestrictingParts, signal: AbortSignal, 
   const { tables, openRestrictions } = parts
   const all = await openRestrictions.list()
   const [evicted, awaited] = [all.filter(each => each.eviction), all.filter(each => !each.eviction)]
+  const peers = new Set(evicted.length > 0 ? lackingPeers(tables).map(each => each.peer) : [])
   const isAccepted = ({ node, eviction }: StoredRestriction) =>
-    nowMs < eviction!.untilMs && !tables.node(node).value && tables.caRoots().value.roots.some(root => root.id === eviction!.rootId)
+    nowMs < eviction!.untilMs &&
+    (eviction!.peer ? peers.has(eviction!.peer) : !tables.node(node).value) &&
+    tables.caRoots().value.roots.some(root => root.id === eviction!.rootId)
   for (const each of evicted) if (!isAccepted(each)) await openRestrictions.settle(each)
   if (awaited.length === 0) return all.length > 0
   const concerned = {

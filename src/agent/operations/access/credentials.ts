@@ -14,11 +14,8 @@ import type { JoinToken } from '../../mesh/members/join-tokens.ts'
 import type { Unconfirmed } from '../../mesh/traffic/confirm-change.ts'
 import type { AccessRequest } from './request.ts'
 import { accessOf, type AccessRules, type OpenAccess } from '../../../mesh/access/open-access.ts'
-import { listed } from '../../../lib/text/listed.ts'
-import type { ProxyStream } from '../../../wire/cluster/server-link.ts'
-import { isXdsClient } from '../../../wire/snapshots/proxy-capabilities.ts'
 
-const timeText = (ms: number) => new Date(ms).toISOString().replace(/\.\d+/, '')
+export const timeText = (ms: number) => new Date(ms).toISOString().replace(/\.\d+/, '')
 
 export function identitiesOf({ serviceIdentities = [], templatedPolicies = [] }: Grants): string[] {
   const templated = templatedPolicies.flatMap(each => (each.templateName === 'builtin/service' && each.templateVariables?.name) || [])
@@ -50,24 +47,6 @@ export async function certificateAccess(
         : `${denial} Tell the peers that share services with ${name}.`
     return [{ Text, ...adviceFields(advice) }, ...(name === 'mesh-gateway' ? [] : calls)]
   })
-}
-
-/** Reports where the revoked certificates of `services` still work. `streams` are those of the remaining proxies. */
-export async function revokedAccess(
-  call: AccessRequest,
-  services: readonly string[],
-  streams: readonly ProxyStream[],
-  rules: AccessRules,
-): Promise<OpenAccess[]> {
-  const { agent, unfiltered } = call
-  const unable = streams.some(each => each.kind === 'sidecar' && isXdsClient(each.capabilities))
-  if (unable || (await agent.ca.hasUnmarkedLeaves())) {
-    const Text = unable ? 'Envoys accept revoked certificates.' : 'certificates from before data format 7 cannot be revoked.'
-    return [{ Text, Advice: '' }, ...(await certificateAccess(call, 'it', services, rules))]
-  }
-  if (services.length === 0 || unfiltered.peerings().value.every(each => each.guest)) return []
-  const Text = `its certificates are revoked here, but peers accept them until ${timeText(await agent.ca.leavesUntilMs())} at the latest.`
-  return [{ Text, Advice: `Tell the peers that share services with ${listed([...new Set(services)])}.` }]
 }
 
 /** Reports the access that remains after tokens are changed or deleted. `after` is undefined for a deleted token. */

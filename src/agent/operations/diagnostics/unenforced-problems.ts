@@ -69,10 +69,10 @@ export function* openRestrictionProblems(records: readonly OpenRestriction[], ta
   const exports = tables.configEntry('exported-services', tables.partitionName).value
   const isExported = ({ service, peer }: { service: string; peer: string }) =>
     tables.peering(peer).value && (service === '*' ? namesExportedTo(exports, peer).size > 0 : isExportedToPeer(exports, service, peer))
-  for (const { node, changes, masked, text, advice, commands } of records) {
+  for (const { node, changes, masked, eviction, text, advice, commands } of records) {
     if (masked && !masked.some(isExported)) continue
     const named = {
-      text: `The restrictions of ${changes.map(each => `"${each}"`).join(', ')} do not hold on ${node}: ${text}`,
+      text: `The restrictions of ${changes.map(each => `"${each}"`).join(', ')} do not hold ${eviction?.peer ? `at ${eviction.peer}` : `on ${node}`}: ${text}`,
       advice: withCommands(advice, commands),
     }
     yield { kind: 'restriction-open', severity: 'critical', ...(seesNames ? named : hidden) }

@@ -11,6 +11,7 @@ import { putRecord } from './commit.ts'
 import { keys } from './keys.ts'
 
 export interface OpenRestriction {
+  /** `@PEER` for a peer. */
   node: string
   /** The latest changes, in the words of their commands, such as `unshare api`. */
   changes: string[]
@@ -18,8 +19,11 @@ export interface OpenRestriction {
   concerned: { services: string[]; meshGateways: boolean; ofImports?: boolean | undefined }
   /** Set if the gateways refuse these peers anyway. The sidecars' former intentions then matter only once a service is exported again. */
   masked?: { service: string; peer: string }[] | undefined
-  /** Set for an evicted host, which confirms nothing. Partners accept its certificates until this time, or until this root is dropped. */
-  eviction?: { untilMs: number; rootId: string } | undefined
+  /**
+   * Set for an evicted host, which confirms nothing, and for a `peer` that has not confirmed an eviction. The certificates are accepted
+   * until this time, or until this root is dropped.
+   */
+  eviction?: { untilMs: number; rootId: string; peer?: string | undefined } | undefined
   /** The cause and the remedy, as in the access report. */
   text: string
   advice: string

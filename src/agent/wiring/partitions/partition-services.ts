@@ -25,6 +25,8 @@ import type { Store } from '../../state/store/store.ts'
 import { leftNodes } from '../../operations/diagnostics/left-sidecars.ts'
 import { Traffic, type TrafficOptions } from '../../operations/diagnostics/traffic.ts'
 import { RestrictionReview } from '../../mesh/traffic/open-restrictions.ts'
+import { PeeringRecords } from '../../mesh/peering/records.ts'
+import { RevocationReview } from '../../operations/access/revocation-review.ts'
 import { reviewOpenedAccess } from '../../mesh/sharing/route-review.ts'
 import { opensAccess } from '../../mesh/sharing/opens-access.ts'
 import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
@@ -77,11 +79,13 @@ export function partitionServices(config: AgentConfig, options: PartitionService
   }
   configEntries.opensAccess = written => opensAccess(written, { tables, datacenter, defaultAction: acl.defaultIntention().value })
   const review = new RestrictionReview({ records: openRestrictions, clock, logger })
+  const revocationReview = new RevocationReview({ tables, records: new PeeringRecords(leaderStore, tables), datacenter, clock, logger })
   const catalogDuties: Duty[] = [
     { start: () => new Catalog({ store: leaderStore, tables, datacenter }).collectImported(), stop: () => {} },
     { start: () => sessions.start(), stop: () => sessions.close() },
     new ShareExpiry({ tables, configEntries, audit, clock, logger }),
     review,
+    revocationReview,
   ]
   const peeringDuties: Duty[] =
     config.peering.enabled && config.connect.enabled ? [{ start: term => peerings.start(term), stop: () => peerings.halt() }] : []
@@ -116,6 +120,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     closing.keep(traffic.reports)
     const parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
     review.parts = parts
+    revocationReview.parts = parts
     configEntries.reviewAccess = written =>
       reviewOpenedAccess(
         written,

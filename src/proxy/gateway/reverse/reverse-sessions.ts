@@ -99,6 +99,7 @@ export class ReverseSessions {
         const pems = this.#peerOf(realm)?.plan.roots.pems
         return pems && readBundle(pems)
       },
+      revocationsOf: ({ realm }) => this.#peerOf(realm)?.plan.roots.revoked,
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
       helloWasRead: true,
       isDraining: () => false,

@@ -339,7 +339,7 @@ void t.test('an isthmus peer gets the keys of the healthy sidecars, while every 
   await addSidecar('d', 'critical')
   await cluster.export({ api: ['shape'] })
   t.equal(sent(), undefined, 'a peer that has not asked gets none')
-  exporter.extensions = { terms: false, instances: true }
+  exporter.extensions = { terms: false, instances: true, revocations: false }
   t.strictSame(weights(), [1, 2, 3], 'a critical sidecar has no key')
 
   await write('service-resolver', {

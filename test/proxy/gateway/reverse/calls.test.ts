@@ -19,7 +19,7 @@ import {
   westDomain,
 } from '../../../support/scenes/proxy-scene.ts'
 import { startRelay } from '../../../support/network/relay.ts'
-import { at, eastGatewayId, startReverse } from './scene.ts'
+import { at, eastGatewayId, rootsOf, startReverse } from './scene.ts'
 
 Object.assign(reverseLimits, { probeEveryMs: 100, awaitMs: 30_000, plannedMs: 30_000 })
 
@@ -130,6 +130,15 @@ t.test('sessions end with the peering, and calls with the export', async t => {
   east.tell('gateway', [['reverse', 'west', null]])
   await until(async () => (await metricOf(gateway, 'isthmus_proxy_reverse_sessions')) === 0)
   t.equal(await sessions(), 0)
+})
+
+t.test('a gateway whose certificate its cluster has revoked loses its sessions', async t => {
+  const { east, westRoot, dial, sessions } = await startReverse(t)
+  dial()
+  await until(async () => (await sessions()) > 0)
+  const revoked = [{ partition: 'default', position: Number.MAX_VALUE, untilMs: 0 }]
+  east.tell('gateway', [['roots', 'west', { ...rootsOf('west', westDomain, westRoot), revoked }]])
+  await t.resolves(until(async () => (await sessions()) === 0))
 })
 
 t.test("a call that exceeds the peer's connection quota fails with overflow", async t => {

@@ -40,7 +40,7 @@ import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks, V
 import { SessionTable } from './session-table.ts'
 import { TableFeed, type Fed, type Source } from './table-feed.ts'
 import { partitionsTopic, Topics, type Changed, type Reading, type Subscription } from './topics.ts'
-import type { CertificateRevocation } from '../../../../mesh/snapshot/revoked-certificates.ts'
+import type { CertificateRevocation } from '../../../../mesh/names/revoked-certificates.ts'
 
 export type { CaRoot, ImportedService, KvRecord } from '../records.ts'
 export type { Changed, Reading } from './topics.ts'

@@ -14,7 +14,7 @@ import { type Call, type Route, route } from '../../route.ts'
 import { handlerDemands } from '../../needs.ts'
 import { partitionOf } from '../../../../../mesh/names/partition-name.ts'
 import { callingPartitions } from '../../../../state/catalog/partition-exports.ts'
-import { isRevoked } from '../../../../../mesh/snapshot/revoked-certificates.ts'
+import { isRevoked } from '../../../../../mesh/names/revoked-certificates.ts'
 
 const Request = z.object({
   target: z.string().default(''),
@@ -34,10 +34,10 @@ function authorize(call: Call) {
   const tables = call.unfiltered
   const headers = { 'X-Cache': 'MISS' }
   const denied = (Reason: string) => json({ Authorized: false, Reason }, headers)
-  if (identity.trustDomain === call.agent.ca.trustDomain && isRevoked(tables.revoked().value, clientCertSerial, identity.partition))
-    return denied('The client certificate is revoked')
   const bundles = tables.trustBundles().value.filter(bundle => bundle.trustDomain === identity.trustDomain)
-  const peer = bundles.find(bundle => partitionOf(bundle.exportedPartition) === identity.partition)?.peer ?? ''
+  const { peer = '', revocations } = bundles.find(bundle => partitionOf(bundle.exportedPartition) === identity.partition) ?? {}
+  const revoked = identity.trustDomain === call.agent.ca.trustDomain ? tables.revoked().value : revocations?.revoked
+  if (revoked && isRevoked(revoked, clientCertSerial, identity.partition)) return denied('The client certificate is revoked')
   if (peer === '' && bundles.length > 0) return denied(`There is no peering with the partition ${identity.partition} of that cluster`)
   const partition = peer === '' && identity.partition !== tables.partitionName ? identity.partition : undefined
   if (partition !== undefined) {

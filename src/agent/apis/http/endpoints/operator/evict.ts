@@ -9,10 +9,10 @@ import { isProxyNode, livenessCheck, proxyLivenessName } from '../../../../state
 import { currentActor } from '../../../../lib/actor.ts'
 import { proxyStreams } from '../../../../mesh/traffic/confirm-change.ts'
 import { confirmRestriction } from '../../../../mesh/traffic/open-restrictions.ts'
-import { admittedBy, agentlessNodes, identitiesOf, revokedAccess, unreachedAgents } from '../../../../operations/access/credentials.ts'
+import { admittedBy, agentlessNodes, identitiesOf, unreachedAgents } from '../../../../operations/access/credentials.ts'
 import { servicesOn } from '../../../../operations/access/nodes.ts'
 import { reportOf } from '../../../../operations/access/report.ts'
-import { accessRules } from '../../../../operations/access/rules.ts'
+import { revokedAccess } from '../../../../operations/access/revoked-access.ts'
 import { badRequest } from '../../errors.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
@@ -115,18 +115,14 @@ async function evict(call: Call) {
       Text: `${service} stays registered with the agent on ${node}, and its proxy keeps serving without updates.`,
       Advice: `Give it another token, or run there: isthmus services deregister --id ${shellWord(tables.serviceOf(node, proxyId)?.proxy.destinationServiceId || proxyId)}`,
     })),
-    ...(await revokedAccess(
-      call,
-      [...registered, ...held, ...tokens.flatMap(identitiesOf)],
-      marked.streams.filter(each => !isEvicted(each.node)),
-      accessRules(tables, agent, by),
-    )),
   ]
   const removed = await confirm()
+  const remaining = marked.streams.filter(each => !isEvicted(each.node))
+  const revoked = await revokedAccess(call, `evict ${name}`, [...registered, ...held, ...tokens.flatMap(identitiesOf)], remaining)
   const report = reportOf(
     removed.confirmed,
-    [...marked.unconfirmed, ...removed.unconfirmed, ...unreachedAgents(call)],
-    [...open, ...(removed.envoys.length > 0 ? [envoyConnections] : [])],
+    [...marked.unconfirmed, ...removed.unconfirmed, ...revoked.unconfirmed, ...unreachedAgents(call)],
+    [...open, ...revoked.open, ...(removed.envoys.length > 0 ? [envoyConnections] : [])],
   )
   // The workload may still get requests: a peer sends new ones over the connections that an Envoy gateway keeps open.
   const isReached = stranded.length > 0 || (registered.length > 0 && removed.envoys.some(each => each.kind === 'mesh-gateway'))
@@ -229,13 +225,13 @@ function keysOfJoinedHosts(
   const hosts = [...deleted.flatMap(each => each.joinedHost ?? []), ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta))]
   return [...new Set(hosts)].map(host => ({
     host,
-    Text: `${host} can call partners until its certificates expire, and may have copied the keys and tokens of this cluster.`,
+    Text: `${host} can call partners if it has copied the keys or tokens of this cluster.`,
     Advice: 'To end it, run on the first host: isthmus replace-keys',
     isCertain: true,
   }))
 }
 
-/** Keeps these evictions a problem until partners refuse the hosts' certificates. */
+/** Keeps these evictions a problem until partners refuse the keys that the hosts may have copied. */
 async function recordOpenEvictions({ agent }: Call, hosts: readonly (OpenAccess & { host: string })[]): Promise<void> {
   const eviction = { untilMs: await agent.ca.leavesUntilMs(), rootId: agent.ca.roots().value.roots.find(root => root.active)!.id }
   const concerned = { services: [], meshGateways: false }

@@ -5,7 +5,7 @@ import { isTrustedChain } from '../../../../../lib/tls/certificate-chain.ts'
 import { certificateBlocks } from '../../../../../lib/tls/pem.ts'
 import { parseSpiffeId } from '../../../../../mesh/names/spiffe.ts'
 import { resourceKey } from '../../../../../mesh/plan/plan.ts'
-import { isRevoked } from '../../../../../mesh/snapshot/revoked-certificates.ts'
+import { isRevoked } from '../../../../../mesh/names/revoked-certificates.ts'
 import {
   accessRulesLimits,
   accessRulesPath,

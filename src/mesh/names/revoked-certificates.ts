@@ -1,10 +1,10 @@
 /**
- * Decides whether a leaf certificate of the local cluster is revoked. The serial number of a service's leaf is its position in the order of
+ * Decides whether a leaf certificate of an isthmus cluster is revoked. The serial number of a service's leaf is its position in the order of
  * issue, followed by a mark (a short digest) of the token and one of the node that it was issued to. A revocation names marks, so servers
  * need no list of certificates, and it also covers those that were issued after a restored backup was taken.
  */
 import * as z from 'zod'
-import { defaultPartition } from '../names/partition-name.ts'
+import { defaultPartition } from './partition-name.ts'
 
 /** The length of a mark in hex digits. */
 export const markLength = 12

@@ -125,7 +125,9 @@ t.test('unshare fails and names a proxy that is frozen', async t => {
       'a new export lets former callers reach it again',
     )
     t.equal((await isthmus(`unshare db --peer ${eastName}`)).code, 0, 'the advised command ends that')
-    t.match(await isthmus('intention create --deny job db'), { code: 0, stderr: named }, "Consul's commands warn")
+    t.match(await isthmus('intention create --deny job db'), { code: 1, stderr: named }, 'a denial fails, too')
+    t.match(await isthmus('intention create --replace job db'), { code: 0, stderr: named }, "Consul's other commands warn")
+    t.match(await isthmus('intention create --deny --replace job db'), { code: 1, stderr: named }, 'a denial that replaces it fails')
   })
   await whileFrozen(west.proxies.get('gateway')!, async () =>
     t.match(await isthmus(`unshare api --peer ${eastName}`), { code: 1, stderr: /Not confirmed: the gateway mesh-gateway on west-1/ }),

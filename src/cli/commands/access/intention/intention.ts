@@ -4,6 +4,7 @@
 import type { Command } from 'commander'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { sharesPath } from '../../../../wire/sharing/shares.ts'
+import { readAccessHeader } from '../../../../wire/sharing/access-report.ts'
 import { doing } from '../../../../api-client/errors.ts'
 import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { UserError } from '../../../../lib/user-error.ts'
@@ -89,7 +90,8 @@ function registerCreate(intention: Command, context: CliContext): void {
     if (replace) {
       const body = { Action, ...(meta ? { Meta: meta } : {}) }
       await doing(`replacing intention "${shown}"`, replaceIntention(call, { source, destination }, body, shown))
-      return printCreateNotes(call, names, Action, known)
+      await printCreateNotes(call, names, Action, known)
+      return deny ? demandEnforced(call.client.accessHeaders) : undefined
     }
     const { service, partition } = splitPartition(source)
     const body = {
@@ -103,13 +105,20 @@ function registerCreate(intention: Command, context: CliContext): void {
     await doing(`creating intention "${shown}"`, call.client.call('POST', base, { body }))
     say(context, `Created: ${shown}`)
     await printCreateNotes(call, names, Action, known)
+    if (deny) demandEnforced(call.client.accessHeaders)
   })
     .arguments('[source] [destination]')
     .option('--allow', 'allow the call (the default)')
-    .option('--deny', 'deny the call')
+    .option('--deny', 'deny the call; exits with 1 if a proxy may still allow it')
     .option('--replace', 'replace the intention if there is one')
     .option('--file', 'the arguments are files, each with one intention as JSON; - for standard input')
     .option('--meta <key=value>', 'metadata; repeatable', collectPairs)
+}
+
+/** Throws if one of these access reports says that its denial is not enforced. `agentCommand` prints the reports before the error. */
+function demandEnforced(headers: readonly string[]): void {
+  if (headers.some(each => readAccessHeader(each)?.IsEnforced === false))
+    throw new UserError('The denial is stored, but the proxies above may still allow the call. isthmus check fails until they enforce it.')
 }
 
 /** Replaces an intention. If a plain action replaces L7 permissions, prints the permissions that were removed. */
@@ -153,7 +162,9 @@ async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: Kn
     const names = namesOf([source, destination])
     await refusePeer(call, names, action === 'deny' ? 'deny' : 'allow')
   }
+  const ofDenials: string[] = []
   for (const each of all) {
+    const earlier = call.client.accessHeaders.length
     const keys = ['SourceName', 'DestinationName', 'Action', 'SourcePartition', 'DestinationPartition']
     const [name, destination, action = 'permissions', from, to] = keys.map(key => field(each, key)) as (string | undefined)[]
     const client = to ? call.client.inPartition(to.toLowerCase()) : call.client
@@ -165,7 +176,9 @@ async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: Kn
     await doing<unknown>(`creating intention "${shown}"`, written)
     say(context, `Created: ${shown}`)
     await printCreateNotes({ ...call, client }, namesOf([source!, destination!]), action, known)
+    if (action === 'deny') ofDenials.push(...call.client.accessHeaders.slice(earlier))
   }
+  demandEnforced(ofDenials)
 }
 
 function registerReaders(intention: Command, context: CliContext): void {

@@ -194,7 +194,7 @@ t.test("a route's step states its PerTryTimeout", async t => {
   await world.entry({ kind: 'service-defaults', name: 'api', protocol: 'http' })
   const routes = [{ match: { http: { pathPrefix: '/a' } } }, { destination: { perTryTimeoutMs: 250 } }]
   await world.entry({ kind: 'service-router', name: 'api', routes })
-  t.same(why('web', 'api').steps.find(({ step }) => step === 'route')?.details, ['each attempt times out after 250 ms'])
+  t.same(why('web', 'api').steps.find(({ step }) => step === 'route')?.details, ['each attempt times out after 250 ms', 'retries once'])
 })
 
 t.test('names that lead nowhere', async t => {

@@ -103,7 +103,7 @@ t.test('an endpoint that cannot be reached is a problem while the others take th
 t.test('an ejection is logged with upstream, endpoint and cause', t => {
   const { lines, logger } = logged()
   const limits = new UpstreamLimits(planOf({ endpoints: [at(1), at(2), at(3)] }), new ProxyMetrics('web'), logger)
-  for (let i = 0; i < 20; i += 1) limits.erred(at(1), undefined)
+  for (let i = 0; i < 20; i += 1) limits.ended({ endpoint: at(1), connection: undefined, hash: undefined, respondedMs: 0 }, 'unavailable')
   limits.failed(at(2), true, 'timeout')
   limits.unreached(at(3), true)
   t.same(

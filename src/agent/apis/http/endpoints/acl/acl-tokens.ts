@@ -215,7 +215,7 @@ export const aclTokenRoutes: Route[] = [
   route('POST', '/v1/acl/sign-in-link', {
     scope: 'token',
     needs: writesAcl,
-    what: "creates the token of a link to the web UI, which has the permissions of the request's token and ends with it",
+    what: "creates a link's token for the web UI, which acts as the request's token and ends with it",
     handler: createLink,
   }),
   route('POST', '/v1/acl/sign-in', {

@@ -59,6 +59,11 @@ export const cases: Record<string, Case> = {
   'slow 503s, but 5% of calls work': { rate: 20, clusters: [{ fault: (_, { kind }) => (kind < 0.05 ? undefined : 1.5) }, well], goal: 95 },
   'the first two fail, the third is well': { rate: 50, seconds: 60, clusters: [dead, dead, well], goal: 98 },
   'the first answers 503, the second fails 10% of calls': { rate: 50, clusters: [dead, failing(0.1)], goal: 88 },
+  'both fail for 10 s, and later the first fails 30% of calls': {
+    rate: 50,
+    clusters: [{ fault: (now, call) => (now < 10 ? dead : failing(now < 30 ? 0 : 0.3)).fault!(now, call) }, deadBetween(0, 10)],
+    goal: 88,
+  },
   'a rare caller with GETs': { rate: 0.05, seconds: 3600, safe: 1, clusters: [dead, well], goal: 95 },
   'a rare caller with POSTs': { rate: 0.05, seconds: 3600, clusters: [dead, well], goal: 85 },
   'the first sheds bursts, the standby is small': {

@@ -6,7 +6,7 @@
  *    one, and a success raises it.
  * 2. The other calls move to the first target that does better than their home. If there is none, they stay.
  * 3. A target takes fewer moved calls while it times out or builds a queue, so that they cannot bring down its own calls.
- * 4. A target that calls pass over gets an occasional trial call.
+ * 4. A target that calls pass over gets an occasional trial call, also while their home fails but seems to do no worse.
  *
  * This module reads no clock and draws no random number. `npm run bench -- failover` simulates it; run that after you change a figure.
  */
@@ -146,6 +146,14 @@ export class TargetHealth {
     return this.kept < moveLimits.leftBelow
   }
 
+  /**
+   * The fraction of its own calls that are never trials elsewhere. A failing target offers some of the calls that it keeps, or the old
+   * failures of another target would never be disproved.
+   */
+  get keptWithoutTrials(): number {
+    return Math.min(this.kept, 1 + moveLimits.margin - this.#failureRate)
+  }
+
   /** True if further successes would change where calls go. */
   get isInDoubt(): boolean {
     return this.kept < 1 || this.#penalty > moveLimits.margin / 2 || this.#room.fraction < 1
@@ -177,14 +185,14 @@ export class TargetHealth {
       const kept = this.kept * (1 - gain * Math.max(0, this.#failureRate - best - margin))
       this.kept = kept < step ? 0 : kept
     }
-    this.#isTrialDue = isGood && this.isLeft
+    this.#isTrialDue = isGood && (this.isLeft || (isMoved && this.#penalty > margin))
   }
 
   /** Returns the target of a call, and records a trial. `targets` begins with the call's home, and is in the order of preference. */
   static choose(targets: readonly TargetHealth[], call: MovableCall, nowMs: number): TargetHealth {
     const home = targets[0]!
-    if (call.point < home.kept) return home
-    const chosen = TargetHealth.better(targets, call.point) ?? home
+    if (call.point < home.keptWithoutTrials) return home
+    const chosen = call.point < home.kept ? home : (TargetHealth.better(targets, call.point) ?? home)
     // The targets after a working one are not needed, so they get no trials.
     const passedOver = chosen !== home && chosen.works ? targets.slice(0, targets.indexOf(chosen)) : targets.filter(each => each !== chosen)
     return passedOver.find(each => each.#takesTrial(call, nowMs)) ?? chosen

@@ -59,7 +59,7 @@ export class CallMoves {
   /** Returns the target for the first attempt of a call, or undefined if the call stays at its home. */
   place(call: RoutedCall, nowMs: number): Candidate | undefined {
     const home = this.#homeOf(call.configured)
-    if (home.kept === 1) return undefined
+    if (home.keptWithoutTrials === 1) return undefined
     const candidates = this.#candidates(call)
     const isRepeatable = call.isRepeatable && candidates.every(({ split }) => hasSameHead(split, call.configured.split))
     const chosen = TargetHealth.choose(withHome(home, candidates), { point: call.point, isRepeatable }, nowMs)

@@ -110,6 +110,14 @@ t.test('a share is listed once, edited and renewed', { skip }, async t => {
   await page.keyboard.press('Escape')
 
   await press(page, 'Edit the share of api with web@east')
+  await field(form, 'Only these paths').fill('/v4')
+  await share({ Paths: ['/v3'], Methods: ['GET'], ReplaceRequests: true })
+  await press(form, 'Preview')
+  await seen(form, /^The share has changed/)
+  await page.keyboard.press('Escape')
+
+  await page.reload()
+  await press(page, 'Edit the share of api with web@east')
   await field(form, 'Requests per second').fill('5')
   await press(form, 'Preview')
   await seen(form, 'What would change')

@@ -136,7 +136,10 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
           SourceAddress: fields.source || undefined,
         }
       : undefined
-    setPreviewed(await preview('PUT', service, terms, app))
+    const planned = await preview('PUT', service, terms, app)
+    // This follows the dry run, so that Save notices every later change.
+    if (row) await demandUnchanged(row)
+    setPreviewed(planned)
   }
   return (
     <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : 'New share'} submit={{ text: 'Preview', run }}>
@@ -192,6 +195,14 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
       <Select label="Expires after" options={renews ? lifetimes.slice(1) : lifetimes} {...bind('ttl')} />
     </Form>
   )
+}
+
+/** Throws if the share was ended or has other rules than the form began with, because an edit would undo that change. */
+async function demandUnchanged(row: ShareRow): Promise<void> {
+  const rulesOf = (each: ShareRow | undefined) => JSON.stringify([each?.State, each?.Paths, each?.Methods])
+  const rows = await api('GET', sharesPath)
+  const stored = rows.find(({ Service, Caller, Peer }) => Service === row.Service && Caller === row.Caller && Peer === row.Peer)
+  if (rulesOf(stored) !== rulesOf(row)) throw new Error('The share has changed or ended since this form opened. Close the form to see it.')
 }
 
 /** Throws if the name has neither instances nor a config entry. `services` is undefined if the token may not list them. */

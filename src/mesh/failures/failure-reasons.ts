@@ -189,7 +189,7 @@ const definitions = {
       flag: 'DC',
       cause: 'the caller disconnects before the response',
       advice:
-        "The app hangs, or needs longer than a timeout of the caller or of its sidecar. If the calls need longer, raise RequestTimeout in the caller's cluster, and LocalRequestTimeoutMs in the app's cluster; docs/timeouts.md has the steps.",
+        "The app hangs, or needs longer than a timeout of the caller or of its sidecar. If the calls need longer, raise RequestTimeout and any PerTryTimeout in the caller's cluster, and LocalRequestTimeoutMs in the app's cluster; docs/timeouts.md has the steps.",
     },
   },
   'malformed-request': { call: { flag: 'DPE', cause: 'the request violates HTTP' } },

@@ -106,7 +106,7 @@ function* ofProxies(
       kind: 'token-refused',
       severity: 'critical',
       text: `The ${proxy} on ${nodesOf(refused)} runs, but its token is refused, so it gets no endpoints and no new certificate.`,
-      advice: `Give it a token with service:write for ${service}.`,
+      advice: `Give it a token with service:write for ${service}. If it was evicted, stop it.`,
       ...(refused.every(each => isNodeOfUp?.(each.node)) && { advice: 'Restore its token: isthmus up', cause: 'token of up' }),
     }
   }

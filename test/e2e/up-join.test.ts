@@ -156,7 +156,7 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
   await t.test("the revocations of a removed host's file stay", async t => {
     t.match(await apply(first, 'old', 'older'), staysClosed)
     await apply(first)
-    t.match(await apply(first, 'older'), { code: 0, stdout: '+ service-intentions/older' }, 'until the share is removed and listed again')
+    t.match(await apply(first, 'older'), staysClosed, 'also if the share is removed and listed again')
   })
 
   await t.test('evict fails for a joined host, and names the step that ends its access', async t => {

@@ -14,6 +14,7 @@ void t.test('an Envoy refuses what is not imported, and drains what was open', {
   t.teardown(() => scene.stop())
   // The cluster with the Envoys takes the place of east.
   await scene.west.cli('peering', 'offboard', '--name', 'partner-east')
+  await scene.west.cli('unshare', '--peer', 'partner-east', '--lift')
   await until('the peering is gone', async () => (await scene.west.api('GET', '/v1/peering/partner-east', undefined, true)).status === 404)
   const host = await startHost(t, 'north')
   const north = host.cluster

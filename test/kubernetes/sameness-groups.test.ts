@@ -56,6 +56,21 @@ t.test('a team needs the right to share with every member', async t => {
   t.equal(await status('shop', 'serviceintentions/api'), 'True', "the operator's export to the group leaves the callers to the team")
 })
 
+t.test("a new member never has a team's source that is not permitted for it", async t => {
+  const { parts, apply, status, callers } = await groupScene(t)
+  for (const peer of ['west', 'north']) await apply('isthmus', `peerpolicies/${peer}`, { shareFrom: ['shop'] })
+  t.equal(await apply('shop', 'serviceintentions/api', intentions(webOfGroup)), 'True')
+  const seen = new Set<string>()
+  const watch = parts.tables.subscribe(
+    () => parts.tables.configEntries().topics,
+    () => callers().forEach((each: string) => seen.add(each)),
+  )
+  t.teardown(() => watch.close())
+  await apply('isthmus', 'samenessgroups/g', group('west', 'north', 'south'))
+  t.match(await status('shop', 'serviceintentions/api'), /^False .*may not share with south/)
+  t.notOk(seen.has('web@south all'), 'no stored state has allowed it')
+})
+
 t.test('a refused source opens nothing that it had restricted', async t => {
   const { apply, status, cli, callers } = await groupScene(t)
   await apply('isthmus', 'samenessgroups/g', group('west'))

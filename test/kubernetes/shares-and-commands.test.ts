@@ -151,21 +151,21 @@ t.test('a share that was restored by hand gives way to its resource at the resum
 })
 
 t.test('unshare SERVICE --peer suspends that service, also while Kubernetes is unavailable', async t => {
-  const { api, cluster, apply, status, cli, exports } = await startSharingScene(t)
+  const { api, cluster, apply, status, cli, callers, exports } = await startSharingScene(t)
   await apply('isthmus', 'shares/both', { services: ['api', 'db'], with: ['web@west'] })
   api.failing = /shares/
   api.endWatches(true)
   await eventually(() => api.failures > 0 && [...cluster.resources].some(([kind, { isCurrent }]) => kind.kind === 'Share' && !isCurrent))
-  t.match(
-    await cli('unshare db --with web@west'),
-    /lasts only until the Kubernetes API.*kubectl edit share both/,
-    'a change that is undone says so',
-  )
+  t.notMatch(await cli('unshare db --with web@west'), /lasts only/, 'a revocation lasts')
   const suspended = await cli('unshare api --peer west')
   t.match(suspended, /^0 /)
   t.notMatch(suspended, /lasts only/, 'a suspension lasts')
   api.failing = undefined
   t.match(await status('isthmus', 'shares/both'), /^False .*no Kubernetes resource shares api with west/)
+  t.match(await status('isthmus', 'shares/both'), /db for web@west was revoked, and stays closed/)
+  t.same(callers('db'), [], 'the resource does not reopen it')
+  await cli('unshare db --with web@west --lift')
+  await eventually(() => callers('db').length > 0)
   t.same(exports(), ['db to west'])
 })
 

@@ -3,6 +3,7 @@
  * such as a peer stream that the request started, has no actor.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
+import type { AdviceText } from '../../lib/text/advice.ts'
 
 export interface Actor {
   /** What was done, in the words of the command, such as `peering delete`. */
@@ -27,7 +28,9 @@ export interface Actor {
   /** If set, the audited changes that are committed for this actor are added to it. */
   changes?: CommittedChange[]
   /** Set if a Kubernetes resource will undo this actor's change. It names the resource, and the command that edits it. */
-  undoneBy?: string
+  undoneBy?: string | undefined
+  /** If set, it gets a note for each revoked call that this actor's writes would have opened. */
+  keptClosed?: AdviceText[]
 }
 
 /** A record before and after a change, including its secrets. A side is undefined if the record does not exist or counts as deleted. */

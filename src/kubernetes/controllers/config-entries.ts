@@ -45,10 +45,11 @@ export function followConfigEntries(scope: Scope): void {
     reconcile: () => reconcile({ ...scope, enforcement }),
   })
   // Every write of a config entry starts another pass, so an entry that depends on another is retried once that one exists.
-  queue.follow(configMaps).follow(namespaces).followTopics('config', 'suspension', 'peering')
+  queue.follow(configMaps).follow(namespaces).followTopics('config', 'suspension', 'history', 'peering')
   for (const mirror of mirrors) queue.follow(mirror, specChange)
-  // Refuse changes through the HTTP API to entries that resources define, because the controller would undo them at once, even a
-  // revocation. Allow such changes while Kubernetes is unavailable, because the HTTP API is then the only way to revoke access.
+  scope.parts.configEntries.changesForGroup = group => new EntryParts({ ...scope, enforcement }, kinds).changesForGroup(group)
+  // Refuse changes through the HTTP API to entries that resources define, because the controller would undo them at once, or report a
+  // conflict. Allow such changes while Kubernetes is unavailable, because the HTTP API is then the only way to revoke access.
   scope.parts.configEntries.beforeChange = (current, next, overridden) => {
     if (currentActor()?.from === undefined) return
     try {

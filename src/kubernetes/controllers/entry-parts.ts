@@ -3,7 +3,7 @@
  * exports and so on) that one resource defines in one entry. All parts of a resource change in one transaction, unless they
  * are too large for one (see `changeClaimed`).
  */
-import { changeView, type ChangeView } from '../../agent/state/catalog/entries/change-view.ts'
+import { changeView, type ChangeView, type EntryChange } from '../../agent/state/catalog/entries/change-view.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { compareText } from '../../lib/collections/order.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
@@ -14,7 +14,9 @@ import type { IntentionSource, ServiceIntentions } from '../../mesh/config/inten
 import { deniedIfExpired, grantsAccess, isCaller } from '../../mesh/sharing/shares.ts'
 import { protocolOf } from '../../mesh/config/protocol.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
-import { asWritten } from '../../mesh/sharing/group-expansion.ts'
+import { membersOnlyIn, type SamenessGroup } from '../../mesh/config/sameness-group.ts'
+import { type AdviceText, plainText } from '../../lib/text/advice.ts'
+import { asWritten, groupsNamedBy } from '../../mesh/sharing/group-expansion.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
 import { type ResourceKind, entryKinds, sharingKinds } from '../resources/kinds.ts'
 import { mergePart, type Part, type Writer } from '../resources/merge.ts'
@@ -85,6 +87,20 @@ export class EntryParts {
     return errors
   }
 
+  /** Returns the changes that withdraw the resources' sources for a sameness group, where they are not permitted for a new member. */
+  changesForGroup(next: SamenessGroup): EntryChange[] {
+    const { tables } = this.#scope.parts
+    if (membersOnlyIn(next, tables.configEntry(next.kind, next.name).value, tables.partitionName).length === 0) return []
+    const view = changeView(tables, undefined, next)
+    const namesGroup = ({ kind, name }: Place) =>
+      kind === 'service-intentions' && groupsNamedBy(view.entry(kind, name)!).includes(next.name)
+    return [...this.#places].flatMap(([id, places]) =>
+      id.startsWith('serviceintentions/') && places.some(namesGroup)
+        ? this.#merge(id, () => ({ parts: this.#heldParts(id, view) }), view).changes
+        : [],
+    )
+  }
+
   #heldParts(id: string, view: ChangeView): Part[] {
     return (this.#places.get(id) ?? []).map(({ kind, name }) => {
       const entry = view.entry(kind, name)
@@ -98,8 +114,9 @@ export class EntryParts {
     if (outcome.changes.length === 0) return outcome
     const write = () => configEntries.changeClaimed(view => (outcome = this.#merge(id, plan, view)).changes)
     const kind = [...entryKinds, ...sharingKinds].find(each => id.startsWith(`${each.kind.toLowerCase()}/`))!
-    await writeEntries(this.#scope, kind, id.slice(id.indexOf('/') + 1), operation, write)
-    return outcome
+    const keptClosed: AdviceText[] = []
+    await writeEntries(this.#scope, kind, id.slice(id.indexOf('/') + 1), operation, write, keptClosed)
+    return { ...outcome, problems: [...outcome.problems, ...keptClosed.map(plainText)] }
   }
 
   #merge(id: string, plan: Plan, view: ChangeView) {

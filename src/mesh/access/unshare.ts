@@ -144,7 +144,7 @@ export function withoutPeer(entries: ShareEntries, all: readonly ServiceIntentio
 }
 
 /** Removes the export of `service` to the peer, or all exports to the peer if `service` is undefined. */
-function withoutExport(entry: ExportedServices, service: string | undefined, peer: string): ExportedServices {
+export function withoutExport(entry: ExportedServices, service: string | undefined, peer: string): ExportedServices {
   const rows = entry.services.map(row =>
     isSameName(row.name, service ?? row.name) ? { ...row, consumers: row.consumers.filter(each => each.peer !== peer) } : row,
   )

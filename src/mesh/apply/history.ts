@@ -1,6 +1,6 @@
 /**
  * What a cluster remembers of one service and partner, so that the files of `isthmus apply` open nothing that was revoked or has expired,
- * on whichever host they list it. A history restricts only files, and only the callers that are closed. It is never deleted.
+ * on whichever host they list it. Its marks restrict all writers, and the rest only files. It is never deleted.
  */
 import * as z from 'zod'
 import { compareText } from '../../lib/collections/order.ts'
@@ -29,6 +29,8 @@ export interface History {
   /** The callers that a file has closed, which is no revocation, each with the expiry that it had then. */
   withdrawn: { caller: string; expiresAt?: string | undefined }[]
   expiries: Expiry[]
+  /** Whether a caller is revoked (access/revocations.ts). These callers keep their spelling, because identities are case-sensitive. */
+  marks?: { caller: string; isRevoked: boolean }[] | undefined
 }
 
 /** A member of a service is shared by its export alone, so its history has only this caller. */
@@ -60,7 +62,10 @@ export const ReportedEvent = z.discriminatedUnion('kind', [
 ])
 export type ReportedEvent = z.infer<typeof ReportedEvent>
 
-export type HistoryEvent = ReportedEvent | { kind: 'opened'; id: string; caller: string; isByFile: boolean }
+export type HistoryEvent =
+  | ReportedEvent
+  | { kind: 'opened'; id: string; caller: string; isByFile: boolean }
+  | { kind: 'marked'; id: string; caller: string; isRevoked: boolean }
 
 /** Repeating events changes nothing, because all lists are sorted. */
 export function afterEvent(history: History, event: HistoryEvent): History {
@@ -78,6 +83,10 @@ export function afterEvent(history: History, event: HistoryEvent): History {
         released: withoutCaller(history.released),
         withdrawn: withdrawn.filter(each => each.caller !== portCaller),
       }
+    }
+    case 'marked': {
+      const others = history.marks?.filter(each => each.caller !== event.caller) ?? []
+      return { ...history, marks: sorted([...others, { caller: event.caller, isRevoked: event.isRevoked }]) }
     }
     case 'withdrawn':
       return { ...history, withdrawn: sorted([...withdrawn, { caller, ...(event.expiresAt && { expiresAt: event.expiresAt }) }]) }
@@ -117,7 +126,11 @@ export function isBarred(history: History, caller: string, nowMs: number): boole
 /** No share can last for less than a second. */
 export const hasPassed = (time: string | undefined, nowMs: number) => Date.parse(time ?? '') < nowMs + 1000
 
-export const isReleased = (history: History, caller: string) => history.released.includes(nameKey(caller))
+/** True if the caller has left a single file, and no command has revoked it. */
+export function isReleased({ released, marks = [] }: History, caller: string): boolean {
+  const mark = marks.find(each => each.caller === caller) ?? marks.find(each => each.caller === '*')
+  return released.includes(nameKey(caller)) && !mark?.isRevoked
+}
 
 export const isWithdrawn = (history: History, caller: string) => history.withdrawn.some(each => each.caller === nameKey(caller))
 
@@ -127,13 +140,16 @@ export const expiriesOf = (history: History, caller: string) => history.expiries
 
 /**
  * Returns the history after a restore: files may open only what both the replaced cluster and the backup allow. The withdrawals are those of
- * the backup, because they describe its config entries.
+ * the backup, because they describe its config entries. A present mark replaces that of the backup.
  */
 export function restoredHistory(present: History, saved = emptyHistory(present.id)): History {
   const ended = [present, saved].filter(each => each.hasEnded)
   const allow = (caller: string, { exempt, released }: History) => exempt.includes(caller) || released.includes(caller)
   const isKnown = ({ caller, ttl }: Expiry) => present.expiries.some(each => each.caller === caller && each.ttl === ttl)
+  const savedMarks = saved.marks?.filter(({ caller }) => !present.marks?.some(each => each.caller === caller)) ?? []
+  const marks = sorted([...savedMarks, ...(present.marks ?? [])])
   return {
+    ...(marks.length > 0 && { marks }),
     id: present.id,
     hasEnded: ended.length > 0,
     exempt: ended[0]?.exempt.filter(caller => ended.every(each => each.exempt.includes(caller))) ?? [],

@@ -28,12 +28,14 @@ export const UnshareRequest = z.object({
   /** Callers as `SERVICE@PEER`, such as `web@east` or `*@east`. */
   callers: names,
   peers: names,
+  /** Lifts the revocations of these callers instead. A caller of this cluster is then written `PARTITION/SERVICE`. */
+  lift: z.boolean().optional(),
   dryRun: z.boolean().optional(),
 })
 export type UnshareRequest = z.output<typeof UnshareRequest>
 
 /** The body of a PUT, with the terms of the share (`ShareTerms`). */
-export const ShareRequest = UnshareRequest.omit({ peers: true }).extend({
+export const ShareRequest = UnshareRequest.omit({ peers: true, lift: true }).extend({
   paths: names,
   methods: names,
   ttlMs: duration('TTL').optional(),

@@ -72,7 +72,7 @@ t.test('evict deletes the token of a service whose sidecar does not run', async 
 t.test('unimport fails for a job that is cut off, but not for one that has exited', async t => {
   const [jobs, { SecretID }] = [await host('jobs'), await tokenOf('job')]
   const unimport = async () => {
-    await put(server, 'config', { Kind: 'imported-services', Name: 'west', Services: [{ Name: 'api', Callers: ['job'] }] })
+    await cli('import api@west --for job')
     return cli('unimport api@west --for job')
   }
   for (const at of [server, jobs]) await (await sidecar(at, clientOnlyId('job'), SecretID)).close()

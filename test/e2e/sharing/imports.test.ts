@@ -160,6 +160,12 @@ await t.test('a program under run --as confirms, and is named if it does not', a
   await until('it closes the connection when it runs again', () => Promise.resolve(/^closed$/m.test(job.log())))
 })
 
+/** Deletes an entry, after lifting the revocations that would keep it. */
+async function remove(name: string): Promise<string> {
+  await run('import', `*@${name}`, '--for', '*')
+  return run('config', 'delete', '--kind', 'imported-services', '--name', name)
+}
+
 await t.test('nothing opens silently', async t => {
   await run('import', 'a*@west', '--for', '*')
   const covered = await east.cli('unimport', 'api@west', '--for', 'shop')
@@ -178,8 +184,8 @@ await t.test('nothing opens silently', async t => {
   t.match(await run('import'), 'api.west.example', 'the host stays, so that it does not fall back to DNS')
   t.match(await run('unimport', 'api@west', '--host', 'api.west.example'), /Still open: api.west.example no longer leads/, 'until removed')
   t.equal(await status(apiPort), 403, 'the empty entry stays')
-  const deleted = await run('config', 'delete', '--kind', 'imported-services', '--name', 'west')
-  t.match(deleted, /Still open: every local service may now call west/, 'deleting it is reported')
+  t.match(await run('config', 'delete', '--kind', 'imported-services', '--name', 'west'), /stays closed/, 'a deletion lifts no revocation')
+  t.match(await remove('west'), /Still open: every local service may now call west/, 'deleting it is reported')
   t.equal(await status(apiPort), 200, 'and opens the peer')
   await run('unimport', '--peer', '*')
   t.equal(await status(apiPort), 403, 'an empty * makes consent mandatory')
@@ -189,11 +195,10 @@ await t.test('why and check understand an import whose caller or peer is not reg
   await run('import', 'api@west', 'api@wset', '--for', 'nightly')
   t.match((await east.cli('why', 'nightly', 'api@west')).stdout, 'lets nightly call api@west', 'why knows a caller under run --as')
   t.match((await east.cli('check')).stdout, /peer wset\n.*no such peering/, 'check names a mistyped peer')
-  for (const name of ['west', 'wset']) await run('config', 'delete', '--kind', 'imported-services', '--name', name)
+  for (const name of ['west', 'wset']) await remove(name)
 })
 
 await t.test('a connection that stays allowed survives a new entry, the withdrawal of another import, and the deletion', async t => {
-  const remove = (name: string) => run('config', 'delete', '--kind', 'imported-services', '--name', name)
   await remove('*')
   const { socket, closed } = await openTunnel(dbPort)
   await run('import', 'api@west', 'db@west', '--for', 'web')
@@ -244,7 +249,7 @@ await t.test('an import from all peers outlives the first import from one, until
   await run('import', 'db@west', '--all-peers')
   await run('unimport', '--peer', '*')
   t.notOk(await isOpen(), "so does unimport --peer '*'")
-  for (const name of ['west', '*']) await run('config', 'delete', '--kind', 'imported-services', '--name', name)
+  for (const name of ['west', '*']) await remove(name)
 })
 
 await t.test('whatif, check, the audit log and offboard know the imports', async t => {

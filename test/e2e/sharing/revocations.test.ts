@@ -159,8 +159,8 @@ await t.test('a single file', { skip: needsLinux('further loopback addresses') }
     await host.must(line)
   t.equal((await apply(items)).stderr.match(/stays closed/g)?.length, 2, 'opens nothing that was revoked before it listed it')
   await apply('apps: []')
-  t.equal((await apply(items)).stderr.match(/again, which reopens it/g)?.length, 2, 'and says that relisting reopens it')
-  t.same(await openAt(host), ['host@acme'], 'as it does')
+  t.equal((await apply(items)).stderr.match(/stays closed/g)?.length, 2, 'nor after it has left the file and returned')
+  t.same(await openAt(host), [], 'no share is open')
 })
 
 const released = process.env['OLDER_BIN']

@@ -80,6 +80,7 @@ for (const [kind, fields] of Object.entries(routings))
     t.strictSame(await Promise.all(held), ['cut', 'cut'], 'calls in flight are cut')
     await unshare('api_v2', partners)
     await west.api('DELETE', `/v1/config/${kind}/api`)
+    await scene.must(`unshare api --with ${partners.join()} --lift`)
   })
 
 const intend = (terms: object, JWT?: object) => {

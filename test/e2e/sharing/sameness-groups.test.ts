@@ -71,6 +71,7 @@ await t.test('unshare closes the share for one member, also against later source
 })
 
 await t.test('removing a member closes its connections, and opens nothing that the group has held back', async t => {
+  await run(west, 'unshare', 'api', '--peer', eastName, '--lift')
   const Permissions = [{ Action: 'allow', HTTP: { PathPrefix: '/v1' } }]
   await scene.intentions('api', [
     { Name: 'web', SamenessGroup: 'eu', Permissions },
@@ -102,28 +103,33 @@ await t.test('a copy of an entry with a revocation closes the same access', asyn
   await run(west, 'unshare', 'api', '--peer', eastName)
   const { json: copy } = await west.api('GET', '/v1/config/service-intentions/api')
   await scene.intentions('api', [ofGroup])
+  t.equal(await statusOf(), 403, 'an entry that lacks the revocation keeps it')
+  await run(west, 'unshare', 'api', '--peer', eastName, '--lift')
   await passes()
   await write(copy as object)
   t.equal(await statusOf(), 403)
   await west.api('PUT', '/v1/config', {
     ...(copy as { Sources: object[] }),
+    ModifyIndex: 0,
     Sources: [...(copy as { Sources: object[] }).Sources, { ...ofGroup, Name: 'job' }],
   })
   t.match(await run(west, 'share'), /api +job@partner-east +denied/, 'also against a source that the group gets later')
 })
 
 await t.test('a member that has lost all services gains none that its group gets later', async t => {
+  await run(west, 'unshare', '--peer', eastName, '--lift')
   await scene.intentions('api', [ofGroup])
   t.match(await run(west, 'unshare', '--peer', eastName), /- service-intentions\/api: web@partner-east \(all\)/, 'it shows what ends')
   await scene.intentions('later', [ofGroup])
   const shares = await run(west, 'share')
   t.match(shares, /later +web@north +all/, 'the other member gains it')
   t.match(shares, /later +web@partner-east +denied/)
-  await scene.intentions('api', [ofGroup])
+  t.match(await run(west, 'unshare', 'api', '--peer', eastName, '--lift'), /any service for \*@partner-east stays revoked/)
   t.match(await run(west, 'why', `web@${eastName}`, 'api'), /the revocation in service-intentions\/\* overrides it/)
 })
 
 await t.test('a backup restores the group, and the report names what that reopens', async t => {
+  await run(west, 'unshare', '--peer', eastName, '--lift')
   t.match(await run(west, 'snapshot', 'restore', join(directory, 'backup')), /web@partner-east.* db/)
   await t.resolves(passes('/admin'))
 })

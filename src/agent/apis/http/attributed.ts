@@ -3,6 +3,7 @@
  * route that writes, except those in `unaudited`.
  */
 import { unescape } from 'node:querystring'
+import type { AdviceText } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { anonymousAccessorId } from '../../../mesh/acl/authorizer.ts'
 import { accessHeaders } from '../../../wire/sharing/access-report.ts'
@@ -13,7 +14,7 @@ import { operationOf } from '../../state/audit/operations.ts'
 import { reportAccess } from '../../operations/access/report.ts'
 import { type Call, type RouteWith, type CommonCall, isAtServer } from './route.ts'
 import type { CommonParts } from './parts.ts'
-import type { Reply } from './reply.ts'
+import { type Reply, withNotes } from './reply.ts'
 
 /** Routes of frequent writes that change no audited data. They are full paths, not prefixes, so that a new route is audited by default. */
 const unaudited = new Set(
@@ -47,8 +48,9 @@ export function handleAttributed<Parts extends CommonParts>(
   const claimedFile = visible(unescape(call.header(claimedFileHeader) ?? '').slice(-256)) || undefined
   const claimedLifetime = unescape(call.header(claimedLifetimeHeader) ?? '').slice(0, 64) || undefined
   const origin = { claimedUser: claimedUserOf(call), claimedFile, claimedLifetime, from: from(), request }
-  return actingAs({ operation: operationOf(request), token, isServiceOwner, ...origin, changes: [] }, async () => {
-    const reply = await route.handler(call)
+  const keptClosed: AdviceText[] = []
+  return actingAs({ operation: operationOf(request), token, isServiceOwner, ...origin, changes: [], keptClosed }, async () => {
+    const reply = withNotes(await route.handler(call), keptClosed)
     const report = isAtServer(call) && (await reportAccess(call))
     return report ? { ...reply, headers: { ...reply.headers, ...accessHeaders(report) } } : reply
   })

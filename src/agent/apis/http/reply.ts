@@ -4,8 +4,8 @@
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
 import { pipeline, type Readable } from 'node:stream'
 import { createGzip, gzip } from 'node:zlib'
-import { type AdviceText, commandsIn, plainText } from '../../../lib/text/advice.ts'
-import { commandsHeader } from '../../../lib/text/commands-header.ts'
+import { type AdviceText, commandsIn, plainText, withCommands } from '../../../lib/text/advice.ts'
+import { commandsHeader, readCommandsHeader } from '../../../lib/text/commands-header.ts'
 import { endAnswer } from '../../../lib/net/whole-request.ts'
 import { nextSlice } from '../../../lib/time/slices.ts'
 import type { Reading } from '../../state/catalog/tables/tables.ts'
@@ -49,6 +49,14 @@ export function noteHeader(notes: readonly AdviceText[]): Headers {
       .replaceAll(/[^ -~]/g, '?'),
     ...commandsHeader(commandsIn(...notes)),
   }
+}
+
+/** Adds warnings to those that a reply has. */
+export function withNotes(reply: Reply, notes: readonly AdviceText[]): Reply {
+  if (notes.length === 0) return reply
+  const { 'X-Isthmus-Note': text, 'X-Isthmus-Commands': commands } = reply.headers
+  const present = text === undefined ? [] : [withCommands(text, readCommandsHeader({ 'x-isthmus-commands': commands }))]
+  return { ...reply, headers: { ...reply.headers, ...noteHeader([...notes, ...present]) } }
 }
 
 /** 200 without a body, as many of Consul's handlers reply. */

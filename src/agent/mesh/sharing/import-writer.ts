@@ -3,12 +3,19 @@ import { type ImportedServices, normaliseImports } from '../../../mesh/config/im
 import type { Difference } from '../../../mesh/sharing/differences.ts'
 import { type StoredImports, importDiff } from '../../../mesh/sharing/import-items.ts'
 import type { ConfigEntries } from '../../state/catalog/entries/config-entries.ts'
+import type { Intent } from '../../state/catalog/entries/revocation-rule.ts'
 import type { Alongside } from '../../state/catalog/pending-changes.ts'
 
 export interface ImportOutcome {
   differences: Difference[]
   /** The changed entries as they are now, or would be after a dry run. */
   entries: ImportedServices[]
+}
+
+interface StoreOptions {
+  review?: ((differences: Difference[]) => void) | undefined
+  alongside?: () => Alongside
+  intent?: Intent
 }
 
 export class ImportWriter {
@@ -30,10 +37,7 @@ export class ImportWriter {
    * Stores the entries that `edit` changes, in one transaction. `edit` is called again after a concurrent change, and also sees the earlier
    * edits of a dry run. `review` may throw to refuse the differences.
    */
-  async store(
-    edit: (stored: StoredImports) => ImportedServices[],
-    { review, alongside }: { review?: ((differences: Difference[]) => void) | undefined; alongside?: () => Alongside } = {},
-  ): Promise<void> {
+  async store(edit: (stored: StoredImports) => ImportedServices[], { review, alongside, intent }: StoreOptions = {}): Promise<void> {
     let attempt: ImportOutcome = { differences: [], entries: [] }
     const changedEntries = (stored: StoredImports) => {
       const present = (name: string) => (this.#isDryRun && this.#entries.get(name)) || stored(name)
@@ -45,7 +49,7 @@ export class ImportWriter {
       review?.(attempt.differences)
       return attempt.entries
     }
-    await this.#configEntries.changeImports(changedEntries, { isDryRun: this.#isDryRun, alongside })
+    await this.#configEntries.changeImports(changedEntries, { isDryRun: this.#isDryRun, alongside, intent })
     this.#differences.push(...attempt.differences)
     for (const entry of attempt.entries) this.#entries.set(entry.name, entry)
   }

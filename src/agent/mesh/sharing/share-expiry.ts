@@ -112,7 +112,7 @@ export class ShareExpiry {
     let former: ShareEntries | undefined
     const compute = (entries: ShareEntries) => expire(entries, service, clock.nowMs(), (former ??= entries))
     try {
-      await actingAs({ operation: 'share expiry' }, () => configEntries.revokeShares(compute))
+      await actingAs({ operation: 'share expiry' }, () => configEntries.expireShares(compute))
       logger.info({ service }, 'a share has expired')
     } catch (error) {
       logger.warn(

@@ -2,6 +2,8 @@
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { share } from '../../../mesh/access/share.ts'
+import { historyId, isWithdrawn } from '../../../mesh/apply/history.ts'
+import { nameKey } from '../../../mesh/names/service-name.ts'
 import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
 import type { App } from '../../../mesh/catalog/managed-service.ts'
 import type { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
@@ -81,14 +83,17 @@ function isActive(entry: ServiceIntentions | undefined, caller: PeerCaller): boo
   return entry?.sources.some(each => isCaller(each, caller) && grantsAccess(deniedIfExpired(each, Date.now()))) ?? false
 }
 
-/** Removes the denial that `unshare` has left for a caller, so that a wildcard share applies to it again. */
+/** Removes the denial that a file's withdrawal has left for a caller, so that a wildcard share applies to it again. A revocation stays. */
 export async function removeDenial(
   { service, caller, isDryRun }: { service: string; caller: PeerCaller; isDryRun: boolean | undefined },
-  configEntries: ConfigEntries,
+  { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
 ): Promise<void> {
-  await configEntries.changeShares(entries => {
+  const compute = (entries: ShareEntries) => {
+    const history = tables.histories.get(historyId('share', service, caller.peer)).value
+    if (!history || !isWithdrawn(history, caller.name) || (history.hasEnded && !history.exempt.includes(nameKey(caller.name)))) return []
     const entry = entries.intentions(service)
     const sources = entry?.sources.filter(each => !isCaller(each, caller) || each.action !== 'deny') ?? []
     return entry && sources.length < entry.sources.length ? [{ ...entry, sources }] : []
-  }, isDryRun)
+  }
+  await configEntries.changeShares(compute, isDryRun, { intent: 'lifts' })
 }

@@ -70,7 +70,7 @@ export async function unimportServices(
         .map(([node, ports]) => putPending(node, { service: hostService, closedPorts: ports.map(each => portTarget(each.port)) }, tables))
       return { ops: writes.flatMap(each => each.ops), compare: writes.flatMap(each => each.compare) }
     }
-    await writer.store(stored => unimport(stored, withdrawal), { alongside })
+    await writer.store(stored => unimport(stored, withdrawal), { alongside, intent: 'revokes' })
     const ports = (isDryRun ? hosts : hosts.slice(0, maxNodes)).flatMap(([, ofHost]) => ofHost)
     closed.push(...ports)
     if (isDryRun) return

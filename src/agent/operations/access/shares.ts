@@ -20,6 +20,7 @@ import { callerOf, distinct } from '../../mesh/sharing/share-request.ts'
 import { sourceWithProxies, forgedPartnerNotes, permitOf, sharingParts, sharingSource, viewerOf } from './sharing-source.ts'
 import { type Share, shareServices } from '../../mesh/sharing/share.ts'
 import { stillPassing, unshareServices } from '../../mesh/sharing/unshare.ts'
+import { liftRevocations } from '../../mesh/sharing/lift.ts'
 import { suspensionStatement } from '../../mesh/sharing/share-diff.ts'
 import { sharingView, storedEntries } from '../../mesh/sharing/sharing-view.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
@@ -92,7 +93,17 @@ function demandIntentions({ caller }: AccessRequest, suspensions: readonly Suspe
   caller.demandAll(names.flatMap(name => writePermissions({ kind: 'service-intentions', name })))
 }
 
-export async function unshare(call: AccessRequest, { services, callers, peers, dryRun }: UnshareRequest): Promise<ShareResult> {
+async function lift(call: AccessRequest, request: UnshareRequest): Promise<ShareResult> {
+  refineActor({ operation: 'unshare lift' })
+  const lifted = await liftRevocations(request, sharingParts(call), permitOf(call))
+  const result: ShareResult = { ...diffed(lifted.differences), Warnings: [], Access: await reportAccess(call) }
+  addWarnings(result, ...lifted.notes)
+  return result
+}
+
+export async function unshare(call: AccessRequest, given: UnshareRequest): Promise<ShareResult> {
+  if (given.lift) return lift(call, given)
+  const { services, callers, peers, dryRun } = given
   const request = {
     services,
     callers: [...callers.map(callerOf), ...peers.map(peer => ({ name: '', peer: nameKey(peer) }))],

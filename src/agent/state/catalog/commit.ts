@@ -25,7 +25,7 @@ const contended = new WeakMap<Tables, KeyedMutex>()
 const gates = new WeakMap<Tables, WriteGate>()
 
 /** The outcome of a write: `result`, and the transaction that it needs, if any. */
-export type Proposal<T> = { result: T; ops?: Op[]; compare?: Compare[]; range?: CompareRange | undefined }
+export type Proposal<T> = { result: T; ops?: Op[]; compare?: Compare[]; ranges?: CompareRange[] }
 
 export async function commit<T>(store: Store, tables: Tables, propose: () => Proposal<T>): Promise<T> {
   return (await commitAt(store, tables, propose)).result
@@ -78,10 +78,10 @@ function proposed<T>(tables: Tables, propose: () => Proposal<T>): Proposal<T> | 
 async function attempt<T>(
   store: Store,
   tables: Tables,
-  { result, ops, compare, range }: Proposal<T>,
+  { result, ops, compare, ranges = [] }: Proposal<T>,
 ): Promise<{ result: T; revision: number } | undefined> {
   if (!ops || ops.length === 0) return { result, revision: tables.revision }
-  const { ok, revision } = await store.txn({ compare: [...withinLimit(compare ?? [], tables.revision), ...(range ? [range] : [])], ops })
+  const { ok, revision } = await store.txn({ compare: [...withinLimit(compare ?? [], tables.revision), ...ranges], ops })
   await tables.reached(revision)
   if (ok && !merging.has(tables)) void mergeFloors(store, tables)
   return ok ? { result, revision } : undefined

@@ -9,7 +9,7 @@ import { baseFloor } from './floors.ts'
 
 type Condition = Compare | CompareRange
 
-/** Leaves room for a condition that a wrapper of the store adds. */
+/** Leaves room for the ranges of a proposal, and for a condition that a wrapper of the store adds. */
 export const maxConditions = storeLimits.maxCompares - 4
 
 /**

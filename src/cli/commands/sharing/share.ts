@@ -43,6 +43,7 @@ interface Flags extends QuotaFlags, AppFlags {
   hostHeader?: string
   forwardCerts?: boolean
   resume?: string[]
+  lift?: boolean
   dryRun?: boolean
   format: string
 }
@@ -137,14 +138,15 @@ export function registerShare(program: Command, context: CliContext): void {
       throw new UserError('Write it as: isthmus unshare SERVICE... [--with SERVICE@PEER], or: isthmus unshare --peer PEER')
     // A bare peer name stands for all callers of that peer.
     const { with: named = [], peer = [] } = flags
-    if (named.some(isBarePeer))
-      Object.assign(flags, { with: named.filter(each => !isBarePeer(each)), peer: [...peer, ...named.filter(isBarePeer)] })
-    await change(call, 'DELETE', { Peers: flags.peer })
+    const isPeer = (name: string) => isBarePeer(name) && !(flags.lift && name.includes('/'))
+    if (named.some(isPeer)) Object.assign(flags, { with: named.filter(each => !isPeer(each)), peer: [...peer, ...named.filter(isPeer)] })
+    await change(call, 'DELETE', { Peers: flags.peer, Lift: flags.lift })
   })
   withFormat(unshare)
     .argument('[service...]', 'services of this cluster; default: all')
     .option(...callers)
     .option('--peer <name>', 'revoke all callers of this peer; without --with and --peer: those of every peer', commaSeparated)
+    .option('--lift', 'end the revocation instead, so that wildcards, sameness groups and config entries apply to the callers again')
     .option(...dryRun)
 
   registerRemoveApp(program, context)
@@ -195,7 +197,8 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
         context,
         `The app ${Name} has no shares now. To remove it, run on ${Node}: isthmus remove-app ${shellWord(Name)}${call.sameAgent}`,
       )
-  if (method === 'DELETE') demandRevoked(call, Services, result)
+  if (flags.lift && Diff.length === 0) throw new UserError('No such revocation, so nothing was lifted; check the names')
+  if (method === 'DELETE' && !flags.lift) demandRevoked(call, Services, result)
   else if (result.Access?.IsEnforced === false && result.ReplacesTerms)
     throw new UserError('The new terms are stored, but a proxy named above may still apply the former ones. Take the steps above.')
   return result

@@ -293,7 +293,7 @@ t.test(`lists, terms and reports agree with the proxies for ${steps} steps (seed
       if (kind !== 'wait') checkEffects(await effects, before, after)
       checkShareList(after)
       if (kind === 'wait' || kind === 'restore') {
-        for (const name of [...services, '*']) await configEntries.revokeShares(each => expire(each, name, nowMs))
+        for (const name of [...services, '*']) await configEntries.expireShares(each => expire(each, name, nowMs))
         const unrecorded = after
         after = decide()
         assert.deepEqual(after.map(partOf), unrecorded.map(partOf), 'recording an expiry changes no decision')

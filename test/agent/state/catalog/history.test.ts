@@ -10,7 +10,7 @@ import { catalogScene } from '../../../support/scenes/catalog-scene.ts'
 
 const file = { operation: 'share', claimedFile: '/access/acme.yaml' }
 const command = { operation: 'share' }
-const refusal = /was revoked or has expired/
+const refusal = /was revoked/
 
 async function start(t: { teardown(close: () => unknown): void }) {
   const scene = await catalogScene()
@@ -48,7 +48,7 @@ t.test('a revocation covers the service and the partner', async t => {
 t.test('an expiry counts as a revocation', async t => {
   const { entries, ...scene } = await start(t)
   await scene.share(command, ['a@acme'], { expiresAt: '2099-01-01T00:00:00Z' })
-  await entries.revokeShares(view => expire(view, 'api', Date.parse('2099-01-02')))
+  await entries.expireShares(view => expire(view, 'api', Date.parse('2099-01-02')))
   await scene.unshare(file, ['a@acme'])
   await t.rejects(scene.share(file, ['a@acme']), refusal, 'also once its denial is gone')
 })

@@ -6,6 +6,8 @@ import { routedEntries } from '../../../../mesh/access/partner-access.ts'
 import { claimsOf, sourceMeta, withClaims } from '../../../../mesh/sharing/claims.ts'
 import { asWritten, expanded } from '../../../../mesh/sharing/group-expansion.ts'
 import type { ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
+import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
+import { isSameName } from '../../../../mesh/names/service-name.ts'
 import type { ItemEntry, ItemKind } from '../../../../mesh/sharing/entry-items.ts'
 import type { ShareEntries } from '../../../../mesh/sharing/shares.ts'
 import type { Suspension } from '../../../../mesh/sharing/suspension.ts'
@@ -29,7 +31,8 @@ export interface EntryChange {
   entry: ItemEntry | undefined
 }
 
-export function changeView(tables: Tables, compare = new Map<string, Compare>()): ChangeView {
+/** `nextGroup` replaces the stored sameness group of its name. */
+export function changeView(tables: Tables, compare = new Map<string, Compare>(), nextGroup?: SamenessGroup): ChangeView {
   function read<T extends { modifyIndex: number }>(key: string, record: T | undefined): T | undefined {
     compare.set(key, unchanged(key, record))
     return record
@@ -42,7 +45,10 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>())
     return (isImplied ? withClaims(stored, claimsOf(stored)) : stored) as EntryOf<K> | undefined
   }
   const partition = tables.partitionName
-  const get = <K extends ConfigEntryKind>(kind: K, name: string) => read(keys.configEntry(kind, name), tables.configEntry(kind, name).value)
+  function get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
+    if (kind === nextGroup?.kind && isSameName(name, nextGroup.name)) return nextGroup as EntryOf<K>
+    return read(keys.configEntry(kind, name), tables.configEntry(kind, name).value)
+  }
   const expand: ChangeView['expand'] = each => expanded(each, { partition, get })
   return {
     partition,

@@ -1,15 +1,15 @@
 /**
  * Writes config entries. An entry is validated by itself and together with the others before it is stored. Writing an identical entry
- * changes nothing.
+ * changes nothing. Every change passes the rule for revocations (revocation-rule.ts).
  */
 import { MeshError, multiError } from '../../../../lib/errors.ts'
 import { KeyedMutex } from '../../../../lib/keyed-mutex.ts'
-import { advised, isthmus } from '../../../../lib/text/advice.ts'
+import { advised, isthmus, plainText } from '../../../../lib/text/advice.ts'
 import { ownPortMark } from '../../../../mesh/acl/defaults-permissions.ts'
 import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { keepClaims, withStandIns } from '../../../../mesh/sharing/claims.ts'
 import { itemKey, itemsOf, type ItemEntry, type ItemKind } from '../../../../mesh/sharing/entry-items.ts'
-import type { Suspension } from '../../../../mesh/sharing/suspension.ts'
+import { isSuspended, type Suspension } from '../../../../mesh/sharing/suspension.ts'
 import { listsPeers, withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
 import { providersOf, type ServiceIntentions, IntentionSource } from '../../../../mesh/config/intention-entry.ts'
@@ -19,7 +19,8 @@ import { hostConflict } from '../../../../mesh/authorization/imports.ts'
 import { isHttpLike, protocolOf } from '../../../../mesh/config/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
-import { storeLimits, type Compare, type CompareRange, type Op, type Store } from '../../store/store.ts'
+import { storeLimits, type Compare, type Op, type Store } from '../../store/store.ts'
+import { batches } from '../../store/batches.ts'
 import type { Alongside } from '../pending-changes.ts'
 import { beginsChain, demandValidChains, concernsChains } from './chains.ts'
 import { changeView, type ChangeView, type EntryChange, withRoutes } from './change-view.ts'
@@ -29,7 +30,7 @@ import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 import { captureMark, hasCaptureSettings } from '../../../../mesh/plan/transparent.ts'
 import { VirtualIps } from '../virtual-ips.ts'
-import { currentActor } from '../../../lib/actor.ts'
+import { currentActor, refineActor } from '../../../lib/actor.ts'
 import { historyWrites } from '../history-writes.ts'
 import { afterDeletion, withHostSettings } from './host-settings.ts'
 import { historyEvents } from './history-events.ts'
@@ -40,6 +41,9 @@ import { withStoredTerms } from '../../../../mesh/sharing/share-state.ts'
 import { revocationsForRemoval } from '../../../../mesh/access/group-removal.ts'
 import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
+import { closedCallText, keptClosedNotes } from '../../../../mesh/access/keep-closed.ts'
+import { type Change, markEvent, type PeerCall } from '../../../../mesh/access/revocations.ts'
+import { type Intent, ruleOn, type Ruling, storedRevocations } from './revocation-rule.ts'
 import { demandGroupChange, demandGroups, noEntryWritten } from './group-references.ts'
 
 /**
@@ -60,6 +64,7 @@ export type ShareReview = ((changes: ShareChange[]) => void) | undefined
 
 interface ChangeOptions {
   isDryRun?: boolean
+  intent?: Intent | undefined
   /**
    * Lets a change beyond `maxChangeBytes` take several transactions, so that a revocation cannot fail by its size. A change that adds an
    * export is never split, because the export must not be stored without its intentions.
@@ -72,6 +77,15 @@ interface ChangeOptions {
 }
 
 type Compute<C> = (view: ChangeView) => { entries: C[]; suspensions: Suspension[] }
+
+interface WriteOptions {
+  isComplete?: boolean
+  exposesOwnPortOnly?: boolean
+  revokes?: boolean
+}
+
+/** `repeat` means that the transaction has stored only changes which must come first. */
+type Outcome = boolean | 'repeat'
 
 interface Written<C> {
   before: ItemEntry | undefined
@@ -88,6 +102,8 @@ export class ConfigEntries {
   reviewAccess: ((written: readonly ConfigEntry[]) => Promise<void>) | undefined
   /** Hook that decides whether the write of an outdated copy would open access. Until it is set, every such write is refused. */
   opensAccess: ((written: ConfigEntry) => Promise<boolean>) | undefined
+  /** Hook that returns the changes which must not be stored later than a sameness group. The Kubernetes controller sets it. */
+  changesForGroup: ((next: SamenessGroup) => EntryChange[]) | undefined
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
@@ -105,12 +121,14 @@ export class ConfigEntries {
   /**
    * Returns false if `cas` is not the stored revision; 0 means that the entry must not exist. Stored restrictions that the entry omits are
    * kept, unless `isComplete` is set. Without `cas`, throws if the entry is an outdated copy of the stored one and would open access.
+   * With `revokes`, the calls that the write closes are revoked.
    */
-  async write(entry: ConfigEntry, cas?: number, { isComplete = false, exposesOwnPortOnly = false } = {}): Promise<boolean> {
+  async write(entry: ConfigEntry, cas?: number, options: WriteOptions = {}): Promise<boolean> {
+    const { isComplete = false, exposesOwnPortOnly = false, revokes = false } = options
     const given = { ...this.#checked(entry), ...(exposesOwnPortOnly && ownPortMark) }
     const name = configEntryName(given)
     await this.reviewAccess?.([keepRestrictions(isComplete ? undefined : this.#stored(given.kind, name), given)])
-    const isWritten = await this.#commit<boolean | 'needs-revocations' | { newer: ConfigEntry }>(given.kind, () => {
+    const isWritten = await this.#commit<Outcome | 'needs-revocations' | { newer: ConfigEntry }>(given.kind, () => {
       const current = this.#stored(given.kind, name)
       const kept = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
       const next = withHostSettings(withTermsMark(current, kept), this.#tables)
@@ -125,22 +143,48 @@ export class ConfigEntries {
         if (this.#revocationsFor(next, view).length > 0) return { result: 'needs-revocations' }
       }
       const key = keys.configEntry(next.kind, name)
-      // A name with a chain is dialled like a service, so it gets a virtual address.
-      const claim = beginsChain(next.kind) ? this.#virtualIps.claim('', name) : { compare: [], ops: [] }
       const same = cas === undefined && next === given && !given.modifyIndex ? [] : [unchanged(key, current)]
-      const ops = [putEntry(key, current, next), ...claim.ops]
-      return { result: true, ops, compare: [...compare, ...same, ...claim.compare], range: this.#rangeFor(next.kind) }
+      return this.#propose({ kind: next.kind, name, entry: next }, [...compare, ...same], revokes ? 'revokes' : undefined)
     })
     if (typeof isWritten === 'boolean') return isWritten
+    if (isWritten === 'repeat') return this.write(entry, cas, options)
     if (isWritten !== 'needs-revocations') {
       if ((await this.opensAccess?.(given)) !== false) throw outdatedCopy(given, isWritten.newer)
       // The review holds only for that version. After a further change, it is repeated.
-      const options = { isComplete, exposesOwnPortOnly }
       return (await this.write(entry, isWritten.newer.modifyIndex, options)) || this.write(entry, undefined, options)
     }
     // The revocations go first. They may need several transactions, and by themselves they only close access.
     await this.revokeShares(entries => this.#revocationsFor(given as SamenessGroup, entries))
-    return this.write(entry, cas, { isComplete })
+    return this.write(entry, cas, options)
+  }
+
+  /** Proposes a validated change of one entry, together with the changes of other entries that it needs. */
+  #propose(change: Change, conditions: Compare[], intent?: Intent): Proposal<Outcome> {
+    const group = change.entry?.kind === 'sameness-group' ? change.entry : undefined
+    const ruling = ruleOn([change, ...((group && this.changesForGroup?.(group)) ?? [])], intent, this.#tables, this.#datacenter)
+    const history = historyWrites(ruling.events, this.#tables)
+    const compare = [...conditions, ...ruling.compare, ...history.compare]
+    const ranges = [...ruling.ranges, ...(change.kind === 'sameness-group' ? [noEntryWritten(this.#tables)] : [])]
+    // The given change goes last, because the others may need transactions of their own.
+    const ops = ruling.changes.toReversed().flatMap(({ kind, name, entry }): Op | [] => {
+      const [key, stored] = [keys.configEntry(kind, name), this.#stored(kind, name)]
+      if (entry ? isSameRecord(stored, entry) : !stored) return []
+      return entry ? putEntry(key, stored, entry) : { op: 'delete', key }
+    })
+    if (!history.isComplete) return { result: 'repeat', ops: history.ops, compare, ranges }
+    const [first = [], further] = batches([...history.ops, ...ops])
+    if (further) return { result: 'repeat', ops: first, compare, ranges }
+    this.#report(ruling)
+    // A name with a chain is dialled like a service, so it gets a virtual address.
+    const claim = change.entry && beginsChain(change.kind) ? this.#virtualIps.claim('', change.name) : { compare: [], ops: [] }
+    return { result: true, ops: [...first, ...claim.ops], compare: [...compare, ...claim.compare], ranges }
+  }
+
+  /** Gives the actor a note for each call that stays closed. A repeated attempt adds none twice. */
+  #report({ calls }: Ruling): void {
+    const notes = currentActor()?.keptClosed
+    const known = new Set(notes?.map(plainText))
+    notes?.push(...keptClosedNotes(calls, this.#tables.partitionName).filter(each => !known.has(plainText(each))))
   }
 
   /** Returns the intentions that must change before the members that `next` lacks leave the group. */
@@ -152,30 +196,27 @@ export class ConfigEntries {
     return asWritten(this.#tables.configEntry(kind, name).value)
   }
 
-  #rangeFor(kind: ConfigEntryKind): CompareRange | undefined {
-    return kind === 'sameness-group' ? noEntryWritten(this.#tables) : undefined
-  }
-
   /**
    * Changes shares (exports to a peer plus intentions for its callers): stores the entries that `compute` returns, in one transaction, and
-   * returns the entries that differ. `review` gets the computed entries in each attempt, and may throw to refuse them.
+   * returns the entries that differ. `review` gets the computed entries in each attempt, and may throw to refuse them. The change
+   * lifts the revocations of the calls that it opens, unless a file causes it.
    */
   async changeShares(
     compute: (entries: ShareEntries) => ShareEntry[],
     isDryRun = false,
-    { alongside, review }: Pick<ChangeOptions, 'alongside'> & { review?: ShareReview } = {},
+    { alongside, review, intent = ofCommand('lifts') }: Pick<ChangeOptions, 'alongside' | 'intent'> & { review?: ShareReview } = {},
   ): Promise<ShareChange[]> {
     await this.reviewAccess?.(compute(withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(asWritten))
-    return this.#changeShares(compute, { isDryRun, alongside, review })
+    return this.#changeShares(compute, { isDryRun, alongside, review, intent })
   }
 
   /** Stores the imported-services entries that `edit` returns, in one transaction. `edit` reads the stored entries by their names. */
   async changeImports(
     edit: (stored: (name: string) => ImportedServices | undefined) => ImportedServices[],
-    options: Pick<ChangeOptions, 'isDryRun' | 'alongside'> = {},
+    { intent = 'lifts', ...options }: Pick<ChangeOptions, 'isDryRun' | 'alongside' | 'intent'> = {},
   ): Promise<void> {
     const kind = 'imported-services' as const
-    await this.#change(options, view => {
+    await this.#change({ ...options, intent: ofCommand(intent) }, view => {
       const stored = (name: string) => view.entry(kind, name)
       const entries = edit(stored).map(each => ({ kind, name: each.name, entry: keepClaims(stored(each.name), this.#checked(each)) }))
       return { entries, suspensions: [] }
@@ -192,7 +233,22 @@ export class ConfigEntries {
     isDryRun = false,
     suspends?: (entries: ChangeView) => Suspension[],
   ): Promise<ShareChange[]> {
-    return this.#changeShares(compute, { isDryRun, maySplit: true }, suspends)
+    return this.#changeShares(compute, { isDryRun, maySplit: true, intent: ofCommand('revokes') }, suspends)
+  }
+
+  /** Like `revokeShares`, for an expiry, which is no revocation. */
+  expireShares(compute: (entries: ShareEntries) => ShareEntry[]): Promise<ShareChange[]> {
+    return this.#changeShares(compute, { maySplit: true })
+  }
+
+  /** Marks calls as not revoked. That opens none of them, but lets every writer open them. */
+  async lift(calls: readonly PeerCall[]): Promise<void> {
+    const events = calls.map(call => markEvent({ ...call, isRevoked: false }))
+    const isComplete = await this.#commit('exported-services', () => {
+      const { isComplete: result, ...writes } = historyWrites(events, this.#tables)
+      return { result, ...writes }
+    })
+    if (!isComplete) await this.lift(calls)
   }
 
   async #changeShares(
@@ -245,7 +301,7 @@ export class ConfigEntries {
     })
   }
 
-  /** Ends a suspension, so that Kubernetes resources may export services to the peer again. */
+  /** Ends a suspension and the revocations of its services, so that Kubernetes resources may export them to the peer again. */
   async resume(suspension: Suspension): Promise<void> {
     await this.changeClaimed(view =>
       (['exported-services', 'service-intentions'] as const).flatMap(kind =>
@@ -255,6 +311,8 @@ export class ConfigEntries {
         }),
       ),
     )
+    const marks = storedRevocations(this.#tables).get(suspension.peer) ?? []
+    await this.lift(marks.filter(each => each.kind === 'share' && each.isRevoked && isSuspended(suspension, each.service)))
     await this.#commit('exported-services', () => ({ result: undefined, ops: [{ op: 'delete', key: keys.suspension(suspension.peer) }] }))
   }
 
@@ -264,13 +322,19 @@ export class ConfigEntries {
   }
 
   #changeOnce<C extends EntryChange>(
-    { isDryRun, maySplit, leavesNoHistory, alongside }: ChangeOptions,
+    { isDryRun, intent, maySplit, leavesNoHistory, alongside }: ChangeOptions,
     compute: Compute<C>,
   ): Promise<{ written: Written<C>[]; isComplete: boolean }> {
     return this.#commit('exported-services', () => {
       const compare = new Map<string, Compare>()
       const view = changeView(this.#tables, compare)
-      const { entries, suspensions } = compute(view)
+      const { entries: computed, suspensions } = compute(view)
+      const ruling = ruleOn(computed, intent, this.#tables, this.#datacenter)
+      if (ruling.omitsItems && currentActor()?.claimedFile) throw wouldReopen(ruling)
+      const ruled = ruling.changes.map((change, at) => ({ ...computed[at], ...change }) as C)
+      const own = ruled.slice(0, computed.length)
+      // The changes that the rule has added go first, because they only close access.
+      const entries = [...ruled.slice(own.length), ...(maySplit ? own.toSorted((a, b) => revocationRank(a) - revocationRank(b)) : own)]
       const overridden = suspensions.map(each => each.peer)
       const ops = suspensions.flatMap(each =>
         isSameRecord(view.suspension(each.peer), each) ? [] : putRecord(keys.suspension(each.peer), each),
@@ -278,7 +342,7 @@ export class ConfigEntries {
       let bytes = 0
       let isComplete = true
       let isAtomic: boolean | undefined
-      const written = (maySplit ? entries.toSorted((a, b) => revocationRank(a) - revocationRank(b)) : entries).flatMap(change => {
+      const written = entries.flatMap(change => {
         const { kind, name } = change
         const before = view.entry(kind, name)
         const entry = change.entry && withTermsMark(before, change.entry)
@@ -302,12 +366,16 @@ export class ConfigEntries {
       })
       const result = { written, isComplete }
       const more = alongside?.() ?? { ops: [], compare: [] }
+      this.#report(ruling)
+      // No Kubernetes resource undoes a revocation.
+      if (intent === 'revokes') refineActor({ undoneBy: undefined })
       if (isDryRun) return { result }
-      const history = historyWrites(leavesNoHistory ? [] : historyEvents(entries, view, currentActor()), this.#tables)
-      const conditions = [...compare.values(), ...history.compare]
+      const events = leavesNoHistory ? [] : historyEvents(entries, view, currentActor())
+      const history = historyWrites([...events, ...ruling.events], this.#tables)
+      const conditions = [...compare.values(), ...ruling.compare, ...history.compare]
       // Histories that do not fit go first, so that no revocation is stored without its history.
       if (!history.isComplete) return { result: { written: [], isComplete: false }, ops: history.ops, compare: conditions }
-      return { result, ops: [...ops, ...history.ops, ...more.ops], compare: [...conditions, ...more.compare] }
+      return { result, ops: [...ops, ...history.ops, ...more.ops], compare: [...conditions, ...more.compare], ranges: ruling.ranges }
     })
   }
 
@@ -344,7 +412,7 @@ export class ConfigEntries {
 
   /** Returns false if `cas` is not the stored revision. Deleting an entry that does not exist succeeds. The settings of `isthmus up` stay. */
   async delete(kind: ConfigEntryKind, name: string, cas?: number): Promise<boolean> {
-    return this.#commit(kind, () => {
+    const isDeleted = await this.#commit<Outcome>(kind, () => {
       const current = this.#tables.configEntry(kind, name).value
       if (!current) return { result: true }
       if (cas !== undefined && cas !== current.modifyIndex) return { result: false }
@@ -353,13 +421,9 @@ export class ConfigEntries {
       const compare = this.#checkTogether(kind, name, undefined)
       const key = keys.configEntry(kind, name)
       const same = cas === undefined ? [] : [unchanged(key, current)]
-      return {
-        result: true,
-        ops: [rest ? putRecord(key, rest) : { op: 'delete', key }],
-        compare: [...compare, ...same],
-        range: this.#rangeFor(kind),
-      }
+      return this.#propose({ kind, name, entry: rest }, [...compare, ...same])
     })
+    return isDeleted === 'repeat' ? this.delete(kind, name, cas) : isDeleted
   }
 
   /**
@@ -532,6 +596,11 @@ function addsExport(stored: ItemEntry | undefined, next: ItemEntry | undefined):
   return itemsOf(next).some(item => item.type === 'export' && !present.has(itemKey(item)))
 }
 
+/** A file of `isthmus apply` uses the operations of the commands, but neither revokes nor lifts. */
+function ofCommand(intent: Intent): Intent | undefined {
+  return currentActor()?.claimedFile ? undefined : intent
+}
+
 /** True if the entry was read from this cluster, before the last change of the stored one. */
 function isOutdatedCopy({ createIndex, modifyIndex }: ConfigEntry, stored: ConfigEntry): boolean {
   return createIndex === stored.createIndex && modifyIndex > 0 && modifyIndex < stored.modifyIndex
@@ -543,6 +612,11 @@ function outdatedCopy(given: ConfigEntry, stored: ConfigEntry): MeshError {
     'conflict',
     advised`the entry has changed since this copy was read (ModifyIndex ${String(given.modifyIndex)}, now ${String(stored.modifyIndex)}), and writing the copy could open access. Nothing was changed. Repeat your edit on the output of: ${read}`,
   )
+}
+
+function wouldReopen({ calls }: Ruling): MeshError {
+  const call = calls[0]!
+  return new MeshError('conflict', `${closedCallText(call)} was revoked, so only the command "${call.kind}" opens it`)
 }
 
 function tooLarge(changes: readonly EntryChange[]): MeshError {

@@ -1,4 +1,5 @@
 /** Warnings about the consequences of a write that come from sameness groups, and that its access report does not show. */
+import { type AdviceText, advised, isthmus } from '../../../../../lib/text/advice.ts'
 import { listed } from '../../../../../lib/text/listed.ts'
 import { revocationsForRemoval } from '../../../../../mesh/access/group-removal.ts'
 import type { ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
@@ -18,10 +19,10 @@ interface Source {
   datacenter: string
 }
 
-const lifting = 'to lift a revocation, remove that denial from the service-intentions entry'
+const lifting = advised`to lift a revocation, run: ${isthmus`unshare SERVICE --with CALLER --lift`}`
 
 /** Call it before the write, with a valid entry. */
-export function groupNotes(entry: ConfigEntry, source: Source): string[] {
+export function groupNotes(entry: ConfigEntry, source: Source): AdviceText[] {
   if (entry.kind === 'service-resolver') return lostDefaultNotes(entry, source)
   return entry.kind === 'sameness-group'
     ? [...removalNotes(entry, source), ...additionNotes(entry, source), ...emptyGroupNotes(entry, source)]
@@ -36,7 +37,7 @@ function lostDefaultNotes({ name, redirect, failover = {} }: ServiceResolver, { 
   ]
 }
 
-function removalNotes(next: SamenessGroup, { tables, visible, datacenter }: Source): string[] {
+function removalNotes(next: SamenessGroup, { tables, visible, datacenter }: Source): AdviceText[] {
   const view = withRoutes(changeView(tables), tables, datacenter)
   const revoked = revocationsForRemoval(view, next, visible.configEntries('service-intentions').value).flatMap(entry => {
     const stored = new Set(view.entry('service-intentions', entry.name)?.sources)
@@ -44,11 +45,11 @@ function removalNotes(next: SamenessGroup, { tables, visible, datacenter }: Sour
   })
   if (revoked.length === 0) return []
   return [
-    `this revokes ${listed(revoked)}, because the group has restricted those calls, and other rules would now allow more; the revocations stay if a member returns; ${lifting}`,
+    advised`this revokes ${listed(revoked)}, because the group has restricted those calls, and other rules would now allow more; the revocations stay if a member returns; ${lifting}`,
   ]
 }
 
-function additionNotes(next: SamenessGroup, { tables, visible }: Source): string[] {
+function additionNotes(next: SamenessGroup, { tables, visible }: Source): AdviceText[] {
   const added = new Set(membersOnlyIn(next, tables.configEntry(next.kind, next.name).value, tables.partitionName).map(memberKey))
   if (added.size === 0) return []
   const revoked = visible
@@ -56,7 +57,7 @@ function additionNotes(next: SamenessGroup, { tables, visible }: Source): string
     .value.map(asWritten)
     .filter(entry => entry.name === '*' || groupsNamedBy(entry).includes(next.name))
     .flatMap(entry => entry.sources.filter(each => isRevocation(each) && added.has(memberKey(each))).map(each => callText(each, entry)))
-  return revoked.length > 0 ? [`the group does not override the revocations of ${listed(revoked)}; ${lifting}`] : []
+  return revoked.length > 0 ? [advised`the group does not override the revocations of ${listed(revoked)}; ${lifting}`] : []
 }
 
 function emptyGroupNotes(next: SamenessGroup, { tables, visible }: Source): string[] {

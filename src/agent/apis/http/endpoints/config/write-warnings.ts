@@ -117,7 +117,7 @@ function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['v
   ]
 }
 
-function routingNotes(entry: ConfigEntry, source: Source): string[] {
+function routingNotes(entry: ConfigEntry, source: Source): AdviceText[] {
   if (!beginsChain(entry.kind) && entry.kind !== 'sameness-group') return []
   // Skip an invalid entry: these warnings expect valid entries, and the write refuses an invalid one anyway.
   if (checkConfigEntry(entry, source.tables.partitionName) !== undefined) return []

@@ -22,6 +22,7 @@ import {
 import { claimHeaders } from '../../../../../wire/views/audit.ts'
 import type { ShareResult } from '../../../../../wire/sharing/shares.ts'
 import { ownApi } from '../../../../operations/apply/own-api.ts'
+import { plainText } from '../../../../../lib/text/advice.ts'
 import { currentActor } from '../../../../lib/actor.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'
 import { openItems } from '../../../../mesh/sharing/open-items.ts'
@@ -96,13 +97,14 @@ async function editImport(call: Call) {
     : importServices(addition, sharingParts(call)))
   // A repeated withdrawal changes nothing, but must still find out whether it is enforced.
   const Access = dryRun ? undefined : await reportAccess(call, remove && { services: remove.callers })
-  return json({ ...diffed(differences), Warnings: [], Access } satisfies ShareResult)
+  const Warnings = currentActor()?.keptClosed?.map(plainText) ?? []
+  return json({ ...diffed(differences), Warnings, Access } satisfies ShareResult)
 }
 
 async function deleteDenial(call: Call) {
   const { service, caller, dryRun } = bodyOf(call, DenialRemoval)
   call.caller.demandAll(writePermissions({ kind: 'service-intentions', name: service }))
-  await removeDenial({ service, caller: callerOf(caller), isDryRun: dryRun }, call.agent.configEntries)
+  await removeDenial({ service, caller: callerOf(caller), isDryRun: dryRun }, sharingParts(call))
   return json({ Diff: [], Changes: [], Warnings: [] } satisfies ShareResult)
 }
 

@@ -57,7 +57,7 @@ async function offboard(call: Call) {
   if (peering) await agent.peerings.delete(peer)
   // The groups go before the shares, because leaving a group may store revocations for the peer.
   for (const group of groups)
-    if (!(await agent.configEntries.write(withoutPeer(group), group.modifyIndex)))
+    if (!(await agent.configEntries.write(withoutPeer(group), group.modifyIndex, { revokes: true })))
       throw new MeshError('conflict', `the sameness group ${group.name} was changed at the same time; repeat the command`)
   await unshare(false)
   const { closed } = await unimport(false)

@@ -90,12 +90,10 @@ no_call_passes
 echo "$(wc -l <commands) commands so far"
 [ "$(wc -l <commands)" -le 14 ]
 
-# The backup is older than the revocation, so the restore reopens both shares, and says so.
+# The backup is older than the revocation. The restore keeps both shares closed, and says so.
 isthmus west snapshot restore backup.tgz | tee restore.log
-for each in api db; do grep -q "Open again: web@east may call $each" restore.log; done
-await quietly "${http[@]}"
-await quietly "${sql[@]}"
-echo "Both calls pass again."
+for each in api db; do grep -q "Stays closed: $each for web@east" restore.log; done
+no_call_passes
 
 isthmus west peering offboard --name east
 no_call_passes

@@ -36,7 +36,7 @@ export function saveOffline(sources: ConfigSources): Promise<{ archive: Buffer; 
 }
 
 /** Restores a backup. Returns notes on what was not restored, and on access that the restore grants again. */
-export async function restoreOffline(sources: ConfigSources, archive: Buffer): Promise<string[]> {
+export async function restoreOffline(sources: ConfigSources, archive: Buffer, withDeleted = false): Promise<string[]> {
   // Validate the archive first, so that a damaged file does not leave an empty cluster behind.
   await readArchive(archive)
   const config = loadConfig(sources)
@@ -44,9 +44,11 @@ export async function restoreOffline(sources: ConfigSources, archive: Buffer): P
     withBackup(config, async (backup, parts) => {
       const [returned, ofFiles] = [watchOfflineRestore(parts), await watchFiles(parts)]
       const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
-      return [...(await backup.restore([archive], { keyProof, isManagement: true })), ...(await returned()), ...(await ofFiles())].map(
-        plainText,
-      )
+      return [
+        ...(await backup.restore([archive], { keyProof, isManagement: true, withDeleted })),
+        ...(await returned()),
+        ...(await ofFiles()),
+      ].map(plainText)
     })
   try {
     return await restore()

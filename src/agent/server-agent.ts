@@ -169,6 +169,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       clock,
       logger,
       node: { id: node.id, address: hostPort(config.advertiseAddr, grpcTlsPort ?? 0) },
+      datacenter: config.datacenter,
       maxUnpackedBytes: config.limits.snapshotMaxUnpackedSize,
       migrations: options.migrations,
       onNewKey: () => acl.agentTokens.sealAgain(),

@@ -25,7 +25,7 @@ const leastCounts = {
   'probes after an enforced revocation': 20,
   'probes after an expiry': 2,
   'probes after an eviction': 8,
-  'shares named by a restore': 1,
+  'revoked shares named by a restore': 1,
   'join tokens revoked': 2,
   'calls to held addresses allowed': 20,
   ...(isDeep && { 'outages that check reported': 4, 'probes while a replaced server runs': 60, 'faults on quiet links': 2 }),

@@ -81,7 +81,10 @@ export async function confirmAll(site: Site): Promise<void> {
 }
 
 function revoked(rules: Rule[], report: AccessReport | undefined): void {
-  for (const rule of rules) rule.stored = undefined
+  for (const rule of rules) {
+    rule.isRevoked ||= rule.isShare && rule.storedAt(Date.now()) !== undefined
+    rule.stored = undefined
+  }
   record(`revoke ${rules.map(each => each.name).join(', ')}`, rules, report)
   count(`revocations ${verdictOf(report)}`)
   probeRules(rules, isFinal(report) ? 'probes after an enforced revocation' : 'probes after another revocation')

@@ -97,7 +97,7 @@ async function runCampaign(): Promise<void> {
     if (hasDrills) await replaceServer(dice.pick(sites), dice.fork())
   } while (performance.now() < endMs)
   // The output of a restore is not checked if a fault made it repeat, which may have happened at both sites.
-  if (!droppedCaller && !counts['shares named by a restore']) await restoreRevokedShare(sites[0]!, dice.fork())
+  if (!droppedCaller && !counts['revoked shares named by a restore']) await restoreRevokedShare(sites[0]!, dice.fork())
   await writeEveryRule(sites, () => dice.chance(0.5))
   await settle(sites)
 }

@@ -63,7 +63,7 @@ async function share(site: Site, dice: Dice, seconds: number, shares = sharesOf(
   return rule
 }
 
-/** Revokes a share of the backup first, so that the restore has one to name. */
+/** Revokes a share of the backup first, so that the restore has one to keep closed. */
 export async function restoreRevokedShare(site: Site, dice: Dice): Promise<void> {
   const lasting = sharesOf(site).filter(each => savedTerms(each)?.expiresMs === Infinity)
   if (lasting.length > 0) await revoke(dice.pick(lasting))

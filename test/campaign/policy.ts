@@ -28,6 +28,8 @@ export class Rule {
   readonly grants: Grant[] = []
   /** The grant that the server has stored, also after its expiry. */
   stored: Grant | undefined
+  /** True for a share that `unshare` has closed while it was open. No restore opens it. */
+  isRevoked = false
 
   constructor(site: Site, service: string, caller: string, isShare: boolean) {
     this.site = site
@@ -53,6 +55,7 @@ export class Rule {
   request(terms: Terms): Grant {
     const grant = { ...terms, requestedMs: Date.now(), revokedMs: Infinity }
     this.grants.push(grant)
+    this.isRevoked = false
     return grant
   }
 

@@ -41,10 +41,13 @@ await t.test('a restore adds the partition to the commands for it', async t => {
   const backup = join(agent.dir, 'backup.snap')
   await run('partition create --name shop')
   await run('share api --with web@east --partition shop')
+  await run('share db --with web@east --partition shop')
   await run(`snapshot save ${backup}`)
-  await run('unshare api --with web@east --partition shop')
+  await run('config delete --kind service-intentions --name api --partition shop')
+  await run('unshare db --with web@east --partition shop')
   const { stdout } = await run(`snapshot restore ${backup}`)
   t.match(stdout, /^Partition shop: Open again: web@east .* api --with web@east --partition shop --http-addr \S+$/m)
+  t.match(stdout, /^Stays closed: db for web@east\. .* share db --with web@east --partition shop --http-addr \S+$/m)
 })
 
 await t.test('a warning and a problem have the words of their commands', async t => {

@@ -66,7 +66,7 @@ t.test('the cluster key is replaced', async t => {
   const listed = JSON.parse(await cli('acl', 'token', 'list', '-format', 'json')) as { AccessorID: string; Description: string }[]
   const revoked = listed.find(({ Description }) => Description === 'kept')!.AccessorID
   await cli('acl', 'token', 'delete', '-accessor-id', revoked)
-  const restored = await cli('snapshot', 'restore', join(dir, 'before.tgz'))
+  const restored = await cli('snapshot', 'restore', '--with-deleted', join(dir, 'before.tgz'))
   t.match(restored.split('\n'), [
     'Restored snapshot',
     'ACL tokens and policies were replaced by those of the archive: 1 of this cluster was deleted, 1 of the archive was added. Use a token of the archive, or the initial management token of the configuration.',

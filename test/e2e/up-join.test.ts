@@ -165,7 +165,7 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
     await third.up('--join', await first.saved('join-token create --host third'), '--public', '10.0.0.3:8443')
     await third.must(`import db@acme --listen ${port}`)
     await until('it reaches acme', async () => (await third.call(port)) === 'acme', 90_000)
-    await first.must(`snapshot restore ${backup}`)
+    await first.must(`snapshot restore --with-deleted ${backup}`)
     t.match(await first.must('replace-keys --dry-run'), 'Would evict third', 'a host is known after a restore has deleted its tokens')
     t.match(await first.run('join-token create --host third'), { code: 1, stderr: /isthmus evict third/ }, 'and keeps its name')
     const { code, stdout, stderr } = await first.run('evict third')

@@ -85,7 +85,8 @@ await t.test('a restored token', deep, async t => {
   const [{ AccessorID }, backup] = [await north.api('PUT', 'acl/token', {}), file()]
   await north.run(`snapshot save ${backup}`)
   await north.api('DELETE', `acl/token/${AccessorID}`)
-  await follow(await north.run(`snapshot restore ${backup}`), /are valid again/, { ACCESSOR: AccessorID }, root)
+  const command = advised(await north.run(`snapshot restore ${backup}`), /To bring them back/).replace('FILE', backup)
+  await follow(await north.run(command), /are valid again/, { ACCESSOR: AccessorID }, root)
   t.notMatch(await north.run('acl token list'), AccessorID)
 })
 
@@ -123,22 +124,6 @@ await t.test('a partial backup, and an interrupted restore', deep, async t => {
   await follow(await checked(at, /has not finished/, true), /has not finished/, fill)
   t.ok(await checked(at, /has not finished/, false), 'the restore is complete')
   t.equal(await at.run('kv get k'), 'saved\n')
-})
-
-await t.test('a conversion that a restore has undone', deep, async t => {
-  const [vendor, acme, backup] = [await startCluster(t, 'vendor'), await startCluster(t, 'acme'), file()]
-  const establish = async (printed: string) => {
-    await acme.api('POST', 'peering/establish', { PeerName: 'vendor', PeeringToken: /^eyJ.*/m.exec(printed)![0] })
-    return until(
-      'acme is a peer',
-      async () => /No guests/.test(await vendor.run('guest list')) && /ACTIVE/.test(await vendor.run('peering list')),
-    )
-  }
-  await vendor.run(createGuest)
-  await vendor.run(`snapshot save ${backup}`)
-  await establish(await vendor.run('guest convert acme'))
-  const command = advised(await vendor.run(`snapshot restore ${backup}`), /is a guest again/)
-  t.ok(await establish((await shell(`isthmus ${command}`)).text))
 })
 
 await t.test('a missing mesh gateway', deep, async t => {

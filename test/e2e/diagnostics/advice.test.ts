@@ -1,6 +1,5 @@
 // Runs printed advice as it is printed. Its cause must go away, and only the calls that it names may stop or begin to work.
 import t from 'tap'
-import { fingerprintOf } from '../../../src/lib/tls/fingerprint.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { file, startAdviceScene, type Cluster, checked, follow } from '../../support/scenes/advice-scene.ts'
 import { dayMs, issue } from '../../support/partner-pki.ts'
@@ -57,7 +56,7 @@ const peerAgain = async () => {
   await scene.peer()
 }
 const backup = file()
-const [leaked, late] = [issue('leaked'), file(issue('late').cert)]
+const late = issue('late')
 const ofEast = /web|job/
 
 const cases: Record<string, Case> = {
@@ -226,9 +225,14 @@ const cases: Record<string, Case> = {
   },
   'no backup': { steps: [], problem: /No backup is on record/, fill: { FILE: file() } },
   'a restored share': {
-    steps: [`snapshot save ${backup}`, 'unshare api --with web@east', `snapshot restore ${backup}`],
+    steps: [`snapshot save ${backup}`, 'config delete --kind service-intentions --name api', `snapshot restore ${backup}`],
     report: /web@east may call api/,
     after: /web>api/,
+  },
+  'a share that a restore keeps closed': {
+    steps: [`snapshot save ${backup}`, 'unshare api --with web@east', `snapshot restore ${backup}`],
+    report: /Stays closed: api for web@east/,
+    before: /web>api/,
   },
   'restored guest settings': {
     steps: [
@@ -240,20 +244,15 @@ const cases: Record<string, Case> = {
     report: /To set them again/,
     before: /billing/,
   },
-  'a restored certificate of a guest': {
+  'a certificate of a guest that a restore keeps closed': {
     steps: [
-      `guest update acme --caller leaked=@${file(leaked.cert)}`,
+      `guest update acme --caller late=@${file(late.cert)}`,
       `snapshot save ${backup}`,
-      `guest update acme --remove ${fingerprintOf(leaked.cert)}`,
+      `guest update acme --remove ${late.fingerprint}`,
       `snapshot restore ${backup}`,
     ],
-    report: /Open again: a certificate of leaked/,
-    gone: ['guest read acme', new RegExp(fingerprintOf(leaked.cert))],
-  },
-  'a certificate of a guest that a restore removes': {
-    steps: [`snapshot save ${backup}`, `guest update acme --caller late=@${late}`, `snapshot restore ${backup}`],
-    report: /acme is now refused with/,
-    fill: { NAME: 'late', FILE: late },
+    report: /Stays closed: the guest acme with a certificate of late/,
+    fill: { NAME: 'late', FILE: file(late.cert) },
     gone: ['share api --with late@acme', /has no caller/],
   },
   'a share with an unknown caller of a guest': {
@@ -263,11 +262,14 @@ const cases: Record<string, Case> = {
     gone: ['share api --with stock@acme', /has no caller/],
   },
   'a restored peering': {
-    steps: [`snapshot save ${backup}`, 'peering delete --name acme', `snapshot restore ${backup}`],
+    steps: [`snapshot save ${backup}`, 'peering delete --name acme', `snapshot restore --with-deleted ${backup}`],
     report: /deleted after the backup are back/,
     fill: { NAME: 'acme' },
     after: /billing/,
-    undo: () => west.run(`snapshot restore ${backup}`),
+    undo: async () => {
+      await west.run('unshare --peer acme --lift')
+      await west.run(`snapshot restore --with-deleted ${backup}`)
+    },
   },
   'guest-certificate': {
     steps: [
@@ -311,6 +313,9 @@ const failOnly = (pattern = /^$/) =>
   })
 
 async function reset(): Promise<void> {
+  // These two requests lift all revocations.
+  await east.api('PUT', 'isthmus/imports', { Services: ['*@west'], Callers: ['*'] })
+  await west.api('DELETE', 'isthmus/shares', { Peers: ['east', 'acme'], Lift: true })
   await east.api('DELETE', 'config/imported-services/west')
   await west.api('DELETE', 'config/service-intentions/*')
   await west.api('PUT', 'config', exports('api', 'files'))

@@ -122,7 +122,7 @@ await t.test('two hosts', { skip: needsLinux('further loopback addresses') }, as
     await acme.stop()
     t.ok(await isCopyOut(), 'the copy does not stand in for it')
 
-    await vendor.must(`snapshot restore ${backups}/before.snap`)
+    await vendor.must(`snapshot restore --with-deleted ${backups}/before.snap`)
     t.match(await vendor.must('status'), 'acme: ended', 'a restore does not bring its peering back')
     t.ok(await isCopyOut())
   })

@@ -224,7 +224,7 @@ t.test('a restore names the access that returns', async t => {
   await share()
   const backup = join(west.directory, 'backup.snap')
   await isthmus(`snapshot save ${backup}`)
-  await isthmus(`unshare api db --with ${web}`)
+  for (const service of ['api', 'db']) await isthmus(`config delete --kind service-intentions --name ${service}`)
   await isthmus('intention create --deny stray api')
   await west.api('PUT', '/v1/config', { Kind: 'mesh', TransparentProxy: { MeshDestinationsOnly: true } })
   const { stdout } = await isthmus(`snapshot restore ${backup}`)

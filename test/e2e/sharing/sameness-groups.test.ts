@@ -128,9 +128,10 @@ await t.test('a member that has lost all services gains none that its group gets
   t.match(await run(west, 'why', `web@${eastName}`, 'api'), /the revocation in service-intentions\/\* overrides it/)
 })
 
-await t.test('a backup restores the group, and the report names what that reopens', async t => {
+await t.test('a backup restores the group, but not for a revoked member', async t => {
+  t.match(await run(west, 'snapshot', 'restore', join(directory, 'backup')), /Stays closed: db for \S+@partner-east/)
+  t.equal(await statusOf('/admin'), 403)
   await run(west, 'unshare', '--peer', eastName, '--lift')
-  t.match(await run(west, 'snapshot', 'restore', join(directory, 'backup')), /web@partner-east.* db/)
   await t.resolves(passes('/admin'))
 })
 

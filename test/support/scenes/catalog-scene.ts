@@ -44,6 +44,7 @@ export async function catalogScene(clock: Clock = systemClock): Promise<CatalogS
       sessions: new Sessions({ store, tables, clock: systemClock, logger: silentLogger() }),
       transactions: new Transactions({ store, tables, datacenter: 'dc1' }),
       backup: new Backup({
+        datacenter: 'dc1',
         store,
         tables,
         clock: systemClock,

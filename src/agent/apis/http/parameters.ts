@@ -88,6 +88,7 @@ export const parameters = {
   url: { what: 'a request to an ingress or API gateway, such as https://shop.example.com/items', schema: text },
   view: { what: 'a view of the web UI, as VERSION:NAME', schema: texts },
   wait: { what: 'maximum time to wait, such as 10s', schema: { type: 'string', pattern: '^[0-9]{1,4}(ms|s)$' } },
+  'with-deleted': { what: 'also restore the tokens and peerings that this cluster has deleted', schema: flag },
   'without-key': { what: 'leave the secrets sealed, also for a management token', schema: flag },
   wan: { what: 'list members of the WAN', schema: flag },
 } as const satisfies Record<string, Parameter>

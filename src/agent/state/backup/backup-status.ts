@@ -3,7 +3,8 @@ import type { Store } from '../store/store.ts'
 import { keys } from '../catalog/keys.ts'
 
 export interface BackupStatus {
-  unfinishedRestore: { startedMs: number } | undefined
+  /** `isOfPast` is set if the backup was from the store's past when its first restore began. */
+  unfinishedRestore: { startedMs: number; backupIndex?: number; isOfPast?: boolean } | undefined
   /** Set if the latest restore was partial. `missing` names what it left out in noun phrases, such as "the CA". */
   partialRestore: { atMs: number; missing: string[] } | undefined
   isBackupPartial: boolean

@@ -28,7 +28,8 @@ import { migrations } from '../catalog/open-store.ts'
 import { PendingRestore } from './pending-restore.ts'
 import { type History, restoredHistory } from '../../../mesh/apply/history.ts'
 import { parseRecord } from '../store/large-records.ts'
-import { isCa, isHistory, isPartition, planRestore, type RestorePlan } from './restore-plan.ts'
+import { decidesRevocations, keptRevocations } from './kept-revocations.ts'
+import { clusterOf, isCa, isHistory, isPartition, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
 import { addAddressGaps } from './address-gap.ts'
 import { restoredApp } from './restored-apps.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
@@ -41,6 +42,7 @@ export interface BackupOptions {
   clock: Clock
   logger: Logger
   node: { id: string; address: string }
+  datacenter: string
   /** Limits the unpacked size of an archive, in bytes. */
   maxUnpackedBytes: number
   /**
@@ -54,12 +56,14 @@ export interface BackupOptions {
   onNewKey: () => void
 }
 
-/** The credentials of a restore's caller. */
+/** The credentials and the choice of a restore's caller. */
 export interface RestoreAccess {
   /** Proof that the caller has the cluster key: `Seal.prove` over the SHA-256 digest of the archive. Empty for none. */
   keyProof: string
   /** True if the caller has a management token. */
   isManagement: boolean
+  /** Restores the backup's tokens and peerings, although this cluster may have deleted them. */
+  withDeleted?: boolean | undefined
 }
 
 const noAccess: RestoreAccess = { keyProof: '', isManagement: false }
@@ -160,8 +164,8 @@ export class Backup {
    * Replaces the store's contents by those of an archive, as far as the caller is authorized. Nothing is changed until the whole archive is
    * read and validated. Returns notes on what was not restored, and what to do about it.
    */
-  restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, { keyProof, isManagement }: RestoreAccess = noAccess): Promise<AdviceText[]> {
-    return this.#restore(archive, digest => this.#options.store.seal.isProof(keyProof, digest), isManagement)
+  restore(archive: AsyncIterable<Buffer> | Iterable<Buffer>, { keyProof, ...caller }: RestoreAccess = noAccess): Promise<AdviceText[]> {
+    return this.#restore(archive, digest => this.#options.store.seal.isProof(keyProof, digest), caller)
   }
 
   /**
@@ -175,9 +179,9 @@ export class Backup {
     try {
       const pending = unfinishedRestore && this.#pending.load()
       if (pending && pending.request.startedMs === unfinishedRestore.startedMs) {
-        const { startedMs, hasKey, isManagement } = pending.request
+        const { startedMs, hasKey, ...caller } = pending.request
         if (isAlone || Math.abs(clock.nowMs() - startedMs) < completeWithinMs) {
-          await this.#restore(pending.archive, () => hasKey, isManagement, startedMs)
+          await this.#restore(pending.archive, () => hasKey, caller, startedMs)
           return logger.warn({ started }, 'completed the restore of a backup that a crash had interrupted')
         }
       }
@@ -209,7 +213,7 @@ export class Backup {
   async #restore(
     archive: AsyncIterable<Buffer> | Iterable<Buffer>,
     provesKey: (digest: Buffer) => boolean,
-    isManagement: boolean,
+    { isManagement, withDeleted = false }: Omit<RestoreAccess, 'keyProof'>,
     resumedMs?: number,
   ): Promise<AdviceText[]> {
     if (this.#restoring) throw new MeshError('conflict', 'a restore is in progress; wait for it to finish')
@@ -229,16 +233,17 @@ export class Backup {
       const startedMs = resumedMs ?? clock.nowMs()
       if (resumedMs === undefined) {
         await this.#pending
-          .save({ startedMs, hasKey, isManagement }, chunks.splice(0))
+          .save({ startedMs, hasKey, isManagement, withDeleted }, chunks.splice(0))
           .catch((error: unknown) =>
             logger.warn({ error: messageOf(error) }, 'cannot store the archive of this restore; repeat the restore if the server crashes'),
           )
       }
+      const isOfPast = await this.#isOfPast(saved, backupIndex)
       // Skip past the backup's index, so that the audit record of the restore follows those of the archive.
-      await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex })], after: backupIndex })
+      await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex, isOfPast })], after: backupIndex })
       await continueIndexes(this.#options, meta)
       if (hasKey) this.#addKeys(meta)
-      const { notes, missing } = await this.#replace(saved, closed, hasKey || isManagement)
+      const { notes, missing } = await this.#replace({ saved, closed, isTrusted: hasKey || isManagement, isOfPast, withDeleted })
       if (strippedBy.size > 0) {
         missing.push('the secrets of checks, queries, auth methods or inline certificates')
         notes.push(
@@ -258,6 +263,16 @@ export class Backup {
       if (!this.#isClosed) this.#dropPending()
       this.#restoring = false
     }
+  }
+
+  /** An unfinished restore has raised the revision, and may have replaced the CA, so its answer holds for a repetition. */
+  async #isOfPast(saved: readonly Saved[], backupIndex: number): Promise<boolean> {
+    const { store } = this.#options
+    const { unfinishedRestore } = await this.status()
+    if (unfinishedRestore?.backupIndex === backupIndex) return unfinishedRestore.isOfPast === true
+    const key = keys.caConfiguration()
+    const [own, ofBackup] = [await store.get(key), saved.find(each => each.key === key)]
+    return clusterOf(own) === clusterOf(ofBackup) && backupIndex <= store.revision
   }
 
   #inPresentFormat(saved: readonly Saved[], meta: Buffer): Promise<Saved[]> {
@@ -284,12 +299,13 @@ export class Backup {
     store.readKeysAgain()
   }
 
-  async #replace(saved: readonly Saved[], closed: ReadonlyMap<string, string>, isTrusted: boolean): Promise<RestorePlan> {
-    const { store, clock, logger } = this.#options
+  async #replace(request: Omit<RestoreRequest, 'present' | 'keyFile'>): Promise<RestorePlan> {
+    const { store, clock, logger, datacenter } = this.#options
+    const { saved } = request
     const { entries } = await store.list('')
     const present = new Map<string, Entry>()
     await forEachInSlices(entries, entry => present.set(entry.key, entry))
-    const plan = await planRestore({ saved, closed, present, isTrusted, keyFile: store.keyFile })
+    const plan = await planRestore({ ...request, present, keyFile: store.keyFile })
     const { replaces, takes, isTakeover } = plan
     const wanted = new Map<string, Buffer>()
     await forEachInSlices(saved, ({ key, value }) => replaces(key) && takes(key) && wanted.set(key, value))
@@ -298,10 +314,17 @@ export class Backup {
     await forEachInSlices(saved, record => inArchive.set(record.key, record))
     await forEachInSlices(entries, ({ key, value }) => {
       if (!isHistory(key) || replaces(key)) return
-      const ofBackup = inArchive.get(key)
-      const merged = restoredHistory(parseRecord(value) as History, ofBackup && (parseRecord(ofBackup.value) as History))
+      const former = inArchive.get(key)
+      const merged = restoredHistory(parseRecord(value) as History, former && (parseRecord(former.value) as History))
       wanted.set(key, Buffer.from(JSON.stringify(merged)))
     })
+    const [own, ofBackup] = [await filterInSlices(entries, decidesRevocations), await filterInSlices(saved, decidesRevocations)]
+    const kept = keptRevocations({ present: own, saved: ofBackup, replaces, datacenter })
+    for (const [key, entry] of kept.entries) {
+      if (entry) wanted.set(key, Buffer.from(JSON.stringify(entry)))
+      else wanted.delete(key)
+    }
+    plan.notes.push(...kept.notes)
     const ofApps = new Map<string, Op[]>()
     for (const { records, together, note } of await mapInSlices(entries, ({ key }) => restoredApp(key, present, inArchive))) {
       for (const [key, value] of records) wanted.set(key, value)
@@ -310,9 +333,9 @@ export class Backup {
       for (const key of together) ofApps.set(key, ops)
       if (note) plan.notes.push(note)
     }
-    const [ofCa, ofPartitions, ofMode, others]: [Op[], Op[], Op[], Op[]] = [[], [], [], []]
-    const opsFor = (key: string) =>
-      isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : (ofApps.get(key) ?? others)
+    const [ofCa, ofPartitions, ofMode, closing, others]: [Op[], Op[], Op[], Op[], Op[]] = [[], [], [], [], []]
+    const opsForRest = (key: string) => ofApps.get(key) ?? (kept.entries.has(key) ? closing : others)
+    const opsFor = (key: string) => (isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : opsForRest(key))
     await forEachInSlices(entries, ({ key }) => {
       if (!wanted.has(key) && replaces(key)) opsFor(key).push({ op: 'delete', key })
     })
@@ -326,6 +349,8 @@ export class Backup {
     // Write all records of the CA in one transaction, together with the new generation, which tells client agents that this server has
     // taken over.
     await this.#write([...takeover, ...ofCa])
+    // Write the denials of revoked calls before the wildcards that would admit them.
+    await this.#write(closing)
     for (const ops of new Set(ofApps.values())) await this.#write(ops)
     await this.#write(others)
     // Write the partition records after their contents, so that a partition appears only when complete, and disappears only when empty.

@@ -14,6 +14,7 @@ export interface PendingRequest {
   /** The credentials of the restore's caller: proof of the cluster key, and a management token. */
   hasKey: boolean
   isManagement: boolean
+  withDeleted?: boolean | undefined
 }
 
 const fileName = 'restore-pending'

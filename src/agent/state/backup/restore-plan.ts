@@ -19,6 +19,7 @@ import type { Saved } from './saved-state.ts'
 import { managementPolicyId } from '../../../mesh/acl/builtin-policies.ts'
 import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 import { guestNotes, type RestoredPeering } from './guest-notes.ts'
+import { keptCredentials } from './kept-credentials.ts'
 
 export interface RestoreRequest {
   /** The archive's records, decrypted as far as possible. */
@@ -28,6 +29,10 @@ export interface RestoreRequest {
   present: ReadonlyMap<string, Entry>
   /** True if the caller has the key of this cluster, or a management token. */
   isTrusted: boolean
+  /** True if the backup is from this store's past, so that a record which only the backup has was deleted since. */
+  isOfPast?: boolean
+  /** True if the caller asks for the tokens and peerings of the backup, also for those that were deleted since. */
+  withDeleted?: boolean
   keyFile: string
 }
 
@@ -64,7 +69,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   const saved = await filterInSlices(whole.saved, decides)
   const present = new Map((await filterInSlices(whole.present.values(), decides)).map(entry => [entry.key, entry]))
   const request = { ...whole, saved, present }
-  const { closed, isTrusted } = request
+  const { closed, isTrusted, withDeleted = false } = request
   const sameCluster = clusterOf(saved.find(({ key }) => key === keys.caConfiguration())) === clusterOf(present.get(keys.caConfiguration()))
   const activeRoot = saved.find(({ key, value }) => key.startsWith(keys.caRoot('')) && (parse(value) as CaRoot).active)
   const rootKey = activeRoot && keys.caKey((parse(activeRoot.value) as CaRoot).id)
@@ -74,7 +79,10 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
   const saves = saved.find(({ key }) => key === keys.generation())
   // A server with an older data_dir of the same cluster may be given the backup of the server that replaced it. That is a takeover, too.
   const isTakeover = takesCa || (sameCluster && generationIn(saves) > generationIn(present.get(keys.generation())))
-  const lostTokens = [...closed.keys()].filter(key => isToken(key) && !present.has(key))
+  const isOfPast = request.isOfPast && !isTakeover
+  const isKept = isOfPast ? keptCredentials(present, new Map(saved.map(each => [each.key, each])), withDeleted) : () => false
+  const keepsTokens = isOfPast && !withDeleted
+  const lostTokens = [...closed.keys()].filter(key => isToken(key) && !present.has(key) && !keepsTokens)
   // Keep the current ACL records if the caller may not replace them, or if tokens of the archive cannot be decrypted: restored policies
   // without their tokens would lock out every operator.
   const keepsAcl = !isTrusted || lostTokens.length > 0
@@ -92,7 +100,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     // A partition that the archive lacks is deleted entirely. Each partition that it has gets its management policy.
     if (place && !partitions.has(keys.partition(place.partition))) return whole.present.has(key) && !key.startsWith(floorPrefix)
     if (place && place.key === keys.aclPolicy(managementPolicyId) && !present.has(key)) return true
-    if (belongsToStore(key)) return false
+    if (belongsToStore(key) || (isKept(key) && (!place || present.has(keys.partition(place.partition))))) return false
     // Clients may hold the virtual addresses that were assigned after the backup.
     if (isReservation(key)) return savedAddresses.has(key)
     // Revocations belong to the CA that issued the certificates, and a restore of the same cluster removes none.
@@ -132,10 +140,12 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     missing.push('ACL tokens and policies')
     notes.push(`ACL tokens and policies were not restored, because ${why}; those of this cluster stay.`)
   }
-  if (!keepsAcl) notes.push(...tokenNotes(request, sameCluster))
+  const replaced = { ...request, saved: saved.filter(({ key }) => replaces(key)) }
+  if (keepsTokens) notes.push(...deletedCredentialNotes(request, replaces, keepsAcl))
+  else if (!keepsAcl) notes.push(...tokenNotes(request, sameCluster))
   notes.push(...modeNote(savedMode, modeOf(present.get(keys.aclMode())), takesMode))
   const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])
-  const names = saved.flatMap(record => {
+  const names = replaced.saved.flatMap(record => {
     const peering = openPeering(record)
     return peering === undefined || peering.guest || remaining.has(peering.secretsKey) ? [] : peering.shown
   })
@@ -151,7 +161,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     )
   }
   if (sameCluster)
-    notes.push(...reopenedPeeringNotes(request), ...guestNotes(restoredPeerings(request)), ...(keepsAcl ? [] : revertedAclNotes(request)))
+    notes.push(...reopenedPeeringNotes(replaced), ...guestNotes(restoredPeerings(request, replaces)), ...revertedAclNotes(replaced))
   if (takesCa) notes.push(...takeoverNotes(request))
   const lost = await servicesOfOtherServers(request, whole.saved)
   if (lost.length > 0) {
@@ -242,14 +252,33 @@ function reopenedPeeringNotes({ saved, present }: RestoreRequest): AdviceText[] 
   ]
 }
 
+/** Lists the tokens and peerings of the backup that were deleted or replaced since, and that the restore leaves out. */
+function deletedCredentialNotes({ saved, present }: RestoreRequest, replaces: RestorePlan['replaces'], keepsAcl: boolean): AdviceText[] {
+  const omitted = saved.filter(({ key }) => !replaces(key))
+  const secretOf = (record: { value: Uint8Array } | undefined) => record && (parse(record.value) as AclToken).secretId
+  const tokens = omitted.filter(each => !keepsAcl && isToken(each.key) && secretOf(each) !== secretOf(present.get(each.key)))
+  const peerings = omitted.flatMap(record => {
+    const peering = openPeering(record)
+    return peering === undefined || openPeering(present.get(record.key))?.id === peering.id ? [] : peering.shown
+  })
+  if (tokens.length + peerings.length === 0) return []
+  return [
+    ...(tokens.length > 0 ? [`Tokens that were deleted after the backup stay deleted: ${tokenNames(tokens)}.`] : []),
+    ...(peerings.length > 0 ? [`Peerings that were deleted after the backup stay deleted: ${listed(peerings, maxNamedTokens)}.`] : []),
+    advised`To bring them back, and to delete the tokens and peerings that were made since: ${isthmus`snapshot restore FILE --with-deleted`}`,
+  ]
+}
+
 /** Pairs each peering of the backup with the present one of its name. */
-function restoredPeerings({ saved, present }: RestoreRequest): RestoredPeering[] {
+function restoredPeerings({ saved, present }: RestoreRequest, replaces: RestorePlan['replaces']): RestoredPeering[] {
   const inBackup = new Map(saved.map(record => [record.key, record]))
   return [...new Set([...inBackup.keys(), ...present.keys()])].flatMap(key => {
     const [before, after] = [openPeering(present.get(key)), openPeering(inBackup.get(key))]
     const partition = placeOf(key)?.partition
     const name = (before ?? after)?.name
-    return name === undefined ? [] : { name, flag: partition ? ['--partition', partition] : [], present: before, saved: after }
+    return name === undefined
+      ? []
+      : { name, isKept: !replaces(key), flag: partition ? ['--partition', partition] : [], present: before, saved: after }
   })
 }
 
@@ -334,7 +363,7 @@ function caNote({ isTrusted, keyFile }: RestoreRequest, keyId: string | undefine
   return advised`${kept} Only a user who can read ${keyFile} may replace it: run "${isthmus`snapshot restore FILE`}" on this host as the agent's user or as root, or use a management token.`
 }
 
-function clusterOf(record: { value: Uint8Array } | undefined): unknown {
+export function clusterOf(record: { value: Uint8Array } | undefined): unknown {
   return record && (parse(record.value) as { clusterId?: string }).clusterId
 }
 

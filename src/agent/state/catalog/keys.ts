@@ -150,7 +150,7 @@ export const keys = {
   observed: (service: string) => `observed/${part(nameKey(service))}`,
   /** -> number: increases when a server takes over the cluster from a backup (generation.ts). */
   generation: () => 'cluster/generation',
-  /** -> { startedMs, backupIndex }: a restore has begun and not ended. No table reads it, and no archive has it. */
+  /** -> { startedMs, backupIndex, isOfPast }: a restore has begun and not ended. No table reads it, and no archive has it. */
   restore: () => 'cluster/restore',
   /** -> status of restores and backups, in this key and the next two (backup-status.ts). No table reads them, and no archive has them. */
   partialRestore: () => 'cluster/partial-restore',

@@ -65,19 +65,21 @@ export function registerSnapshot(program: Command, context: CliContext): void {
       commaSeparated,
     )
     .option('--without-key', 'leave out the cluster key: the secrets in the file stay sealed')
-  agentCommand(snapshot, 'restore', 'Replace all data of the cluster with a snapshot', context, async call => {
+  agentCommand<{ withDeleted?: true }>(snapshot, 'restore', 'Replace all data of the cluster with a snapshot', context, async call => {
     const body = readFile(fileOf(call.args))
     const found = await keysOfAgent(call.client)
     const { Seal } = await import('../../../agent/state/store/seal.ts')
     const proof = found?.keys && new Seal(found.keys).prove(createHash('sha256').update(body).digest())
-    const query = { 'key-proof': proof, format: 'json' }
+    const query = { 'key-proof': proof, 'with-deleted': call.flags.withDeleted && 'true', format: 'json' }
     const answer = await doing('restoring snapshot', call.client.call('PUT', '/v1/snapshot', { body, query }))
     say(context, 'Restored snapshot')
     const { Lines, Commands }: RestoreReport = answer.headers['content-type']?.includes('json')
       ? call.client.parse(answer.body)
       : { Lines: answer.body.toString().match(/.+/g) ?? [] }
     for (const line of Lines) say(context, withFlags(withCommands(line, Commands), call))
-  }).argument('[file]')
+  })
+    .argument('[file]')
+    .option('--with-deleted', 'also restore the tokens and peerings that this cluster has deleted, and delete those made since the backup')
   withFormat(snapshot.command('inspect').description('Show what a snapshot contains').argument('[file]')).action(
     async (file: string | undefined, flags: { format: string }) => inspect(fileOf(file === undefined ? [] : [file]), flags.format, context),
   )

@@ -254,14 +254,14 @@ t.test('the operator’s own management token and kept agent tokens are there af
   t.same([may(after, 'root'), after.agentTokens.get('agent')], ['read write', 'kept'], 'it is the way back in')
 })
 
-t.test('a restore replaces the tokens, and what every cluster has stays', async t => {
+t.test('a restore with the deleted tokens replaces all tokens, and what every cluster has stays', async t => {
   const { acl, parts, store } = await start(t, { acl: { tokens: { initialManagement: 'root' } } })
   const saved = await acl.tokens.create(token({ serviceIdentities: [{ serviceName: 'web' }] }))
   const { archive } = await parts.backup.save()
   const bytes = await archive.toArray()
   const later = await acl.tokens.create(token({ serviceIdentities: [{ serviceName: 'web' }] }))
   await acl.tokens.delete(saved.accessorId)
-  await parts.backup.restore(bytes, { keyProof: '', isManagement: true })
+  await parts.backup.restore(bytes, { keyProof: '', isManagement: true, withDeleted: true })
   t.same(may(acl, saved.secretId), 'read write', 'the saved token is valid again')
   t.same(may(acl, later.secretId), 'ACL not found', 'a token created after the backup is gone')
   t.same(may(acl, 'root'), 'read write', 'the management token stays valid')
@@ -288,7 +288,7 @@ t.test('a restored token counts though its secret had another accessor meanwhile
   for (const digit of [1, 9]) {
     await acl.tokens.delete(id(5))
     await create(digit)
-    await parts.backup.restore(bytes, { keyProof: '', isManagement: true })
+    await parts.backup.restore(bytes, { keyProof: '', isManagement: true, withDeleted: true })
     t.equal(may(acl, id(7)), 'read write')
   }
 })

@@ -1,4 +1,4 @@
-// Seeded sequences of all writers of shares and imports against a real store: commands, files, config writes, deletions and the
+// Seeded sequences of all writers of shares and imports against a real store: commands, files, config writes, deletions, restores and the
 // Kubernetes controller. No sequence without an explicit lift reopens a revoked call.
 import assert from 'node:assert/strict'
 import t from 'tap'
@@ -9,6 +9,8 @@ import { removeDenial } from '../../../../src/agent/mesh/sharing/share.ts'
 import { sharingView } from '../../../../src/agent/mesh/sharing/sharing-view.ts'
 import { unimportServices } from '../../../../src/agent/mesh/sharing/unimport.ts'
 import { unshareServices } from '../../../../src/agent/mesh/sharing/unshare.ts'
+import { keptRevocations } from '../../../../src/agent/state/backup/kept-revocations.ts'
+import { parseRecord } from '../../../../src/agent/state/store/large-records.ts'
 import { ConfigEntries } from '../../../../src/agent/state/catalog/entries/config-entries.ts'
 import { PortOwners } from '../../../../src/agent/state/catalog/port-owners.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
@@ -67,6 +69,18 @@ async function simulate(seed: number, counts: { revoked: number; kept: number; l
     )
   }
 
+  const list = async () => (await store.list('')).entries
+  let saved = await list()
+  async function restore(): Promise<void> {
+    const [present, replaces] = [await list(), (key: string) => key.startsWith('config/')]
+    const entries = new Map<string, object | undefined>([
+      ...present.map(({ key }) => [key, undefined] as const),
+      ...saved.filter(({ key }) => replaces(key)).map(({ key, value }) => [key, parseRecord(value) as object] as const),
+      ...keptRevocations({ present, saved, replaces, datacenter: 'dc1' }).entries,
+    ])
+    for (const [key, entry] of entries) if (replaces(key)) await (entry ? world.put(key, entry) : world.delete(key))
+  }
+
   const revoked = new Set<string>()
   const permit = <T>(entries: T) => entries
   await configEntries.write(parse({ kind: 'sameness-group', name: 'all', members: [] }))
@@ -80,9 +94,13 @@ async function simulate(seed: number, counts: { revoked: number; kept: number; l
       unshare: () => unshareServices(unshared, parts, permit),
       unimport: () => unimportServices({ withdrawals: [{ ...imported, callers: [name] }] }, parts),
     }
-    const fileStep = pick(...Object.values(commands), () => removeDenial({ service, caller: { name, peer }, isDryRun: false }, parts))
+    const fileStep = pick<() => Promise<unknown>>(...Object.values(commands), () =>
+      removeDenial({ service, caller: { name, peer }, isDryRun: false }, parts),
+    )
     const writers: Record<string, () => Promise<unknown>> = {
       ...commands,
+      save: async () => (saved = await list()),
+      restore,
       lift: () => liftRevocations({ services: [], callers: [], peers: [peer] }, parts, permit),
       file: () => actingAs<unknown>({ operation: 'apply', claimedFile: 'access.yaml' }, fileStep),
       write: () => configEntries.write(parse(anyEntry(service, peer))),
@@ -130,6 +148,6 @@ async function simulate(seed: number, counts: { revoked: number; kept: number; l
 
 t.test(`no writer reopens a revoked call (seed ${runSeed})`, async t => {
   const counts = { revoked: 0, kept: 0, lifted: 0 }
-  for (let run = 0; run < (isDeep ? 1000 : 30); run += 1) await simulate(runSeed + run, counts)
+  for (let run = 0; run < (isDeep ? 1000 : 40); run += 1) await simulate(runSeed + run, counts)
   for (const [outcome, count] of Object.entries(counts)) t.ok(count > 50, `${count} calls were ${outcome}`)
 })

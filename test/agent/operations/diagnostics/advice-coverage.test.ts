@@ -109,7 +109,12 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   operator: { leave: inError },
   snapshot: { up: 'the token of the sidecars is deleted' },
   backup: { 'snapshot restore': 'an interrupted restore' },
-  'guest-notes': { 'guest convert': 'a conversion that a restore has undone', 'guest update': 'a restored certificate of a guest' },
+  'guest-notes': { 'guest update': 'a certificate of a guest that a restore keeps closed' },
+  'kept-revocations': { share: 'a share that a restore keeps closed' },
+  'keep-closed': {
+    import: { notRun: 'test/agent/mesh/sharing/revocations.test.ts sends its request' },
+    unshare: { notRun: 'test/kubernetes/shares-and-commands.test.ts runs it' },
+  },
   'restored-apps': { import: mention },
   'restore-plan': {
     'acl mode': 'with another ACL mode',

@@ -30,6 +30,7 @@ interface AgentFlags {
   kubernetes?: string
   saveSnapshot?: string
   restoreSnapshot?: string
+  withDeleted?: true
   [name: string]: unknown
 }
 
@@ -82,6 +83,7 @@ export function registerAgent(program: Command, context: CliContext): void {
       new Option('--save-snapshot <file>', 'save the data of this stopped server to a file, and exit').conflicts('restoreSnapshot'),
     )
     .option('--restore-snapshot <file>', 'replace the data of this stopped server with a snapshot, and exit')
+    .option('--with-deleted', 'with --restore-snapshot: also restore the tokens and peerings that this cluster has deleted')
   withSettingFlags(command)
   command.action(async (flags: AgentFlags) => {
     const sources = {
@@ -94,7 +96,7 @@ export function registerAgent(program: Command, context: CliContext): void {
     }
     if (flags.saveSnapshot !== undefined) return (await import('./offline-snapshot.ts')).saveSnapshot(sources, flags.saveSnapshot, context)
     if (flags.restoreSnapshot !== undefined)
-      return (await import('./offline-snapshot.ts')).restoreSnapshot(sources, flags.restoreSnapshot, context)
+      return (await import('./offline-snapshot.ts')).restoreSnapshot(sources, flags.restoreSnapshot, flags.withDeleted === true, context)
     // The agent is imported only here, so that other commands start faster.
     const { startAgent } = await import('../../../../agent/agent.ts')
     const extension =

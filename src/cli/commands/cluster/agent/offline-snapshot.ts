@@ -13,7 +13,7 @@ export async function saveSnapshot(sources: ConfigSources, file: string, context
   say(context, 'It contains the cluster key, which decrypts all secrets in it: protect it like a private key')
 }
 
-export async function restoreSnapshot(sources: ConfigSources, file: string, context: CliContext): Promise<void> {
-  const notes = await restoreOffline(sources, readFile(file))
+export async function restoreSnapshot(sources: ConfigSources, file: string, withDeleted: boolean, context: CliContext): Promise<void> {
+  const notes = await restoreOffline(sources, readFile(file), withDeleted)
   say(context, ['Restored snapshot', ...notes].join('\n'))
 }

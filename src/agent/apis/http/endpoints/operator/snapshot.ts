@@ -43,7 +43,11 @@ async function restore(call: ServerCall) {
   refusePeer(call, shared)
   const accessNotes = watchRestore(call)
   const fileNotes = await watchFiles({ tables: call.unfiltered, appliedFiles: call.agent.appliedFiles, config: call.agent.config })
-  const notes = await call.agent.backup.restore(call.upload!, { keyProof: call.query.get('key-proof'), isManagement: isManagement(call) })
+  const notes = await call.agent.backup.restore(call.upload!, {
+    keyProof: call.query.get('key-proof'),
+    isManagement: isManagement(call),
+    withDeleted: call.query.has('with-deleted'),
+  })
   // Plan the files first, before their follower applies them.
   const ofFiles = await fileNotes()
   notes.push(...(await accessNotes()), ...ofFiles)
@@ -91,7 +95,7 @@ export const snapshotRoutes: Route[] = [
   }),
   route('PUT', '/v1/snapshot', {
     needs: permission('acl', 'write'),
-    takes: ['key-proof', 'format'],
+    takes: ['key-proof', 'with-deleted', 'format'],
     body: 'upload',
     what: 'restores a snapshot, and reports what was omitted and which access returns (loopback or ACLs)',
     handler: restore,

@@ -1,0 +1,87 @@
+// A restore on a host that has the cluster's data: what was closed stays closed, and what was made since stays usable.
+import t, { type Test } from 'tap'
+import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
+
+const root = '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a'
+
+async function scene(t: Test) {
+  const agent = await agentWithHttp({ config: { acl: { enabled: true, default_policy: 'deny', tokens: { initial_management: root } } } })
+  t.teardown(() => agent.close())
+  const request = (method: string, path: string, body?: object, token = root) =>
+    fetch(`${agent.url}/v1/${path}`, {
+      method,
+      headers: { 'X-Consul-Token': token },
+      ...(body && { body: body instanceof ArrayBuffer ? body : JSON.stringify(body) }),
+    })
+  const send = async (method: string, path: string, body?: object): Promise<any> => {
+    const response = await request(method, path, body)
+    const text = await response.text()
+    if (!response.ok) throw new Error(`${response.status} ${text}`)
+    return text && JSON.parse(text)
+  }
+  /** Saves a backup, and returns the function that restores it. */
+  const save = async () => {
+    const archive = await (await request('GET', 'snapshot')).arrayBuffer()
+    return async (query = '') => (await send('PUT', `snapshot?format=json${query}`, archive)).Lines.join('\n') as string
+  }
+  const shares = async () => (await send('GET', 'isthmus/shares')).map((each: any) => `${each.Service} ${each.Caller}@${each.Peer}`)
+  return { ...agent.parts, request, send, save, shares }
+}
+
+t.test('revoked shares and imports stay closed, and deleted entries and keys return', async t => {
+  const { send, save, shares, tables } = await scene(t)
+  const imported = { Services: ['log@east'], Callers: ['web'] }
+  await send('PUT', 'config', { Kind: 'service-defaults', Name: 'db', Protocol: 'http' })
+  await send('PUT', 'isthmus/shares', { Services: ['api'], Callers: ['web@east'] })
+  await send('PUT', 'isthmus/shares', { Services: ['db'], Callers: ['web@east'], Paths: ['/v1'] })
+  await send('PUT', 'isthmus/imports', imported)
+  await send('PUT', 'kv/a', {})
+  const restore = await save()
+  await send('DELETE', 'isthmus/shares', { Services: ['db'], Peers: ['east'] })
+  await send('DELETE', 'isthmus/imports', imported)
+  await send('DELETE', 'config/service-intentions/api')
+  await send('DELETE', 'kv/a')
+
+  for (const attempt of ['the first restore', 'a repeated one']) {
+    const report = await restore()
+    t.match(report, 'Stays closed: db for web@east. To reopen it: isthmus share db --with web@east --path /v1', attempt)
+    t.match(report, 'Stays closed: the import of log@east for web. To reopen it: isthmus import log@east --for web')
+    t.same(await shares(), ['api web@east'], 'the deleted entry is back, and the revoked share has not even its export')
+    t.same(tables.configEntry('imported-services', 'east').value?.services, [])
+  }
+  t.ok(tables.kv('a').value, 'the deleted key is back')
+})
+
+t.test('deleted peerings return only with the flag, and their revoked shares not even then', async t => {
+  const { send, save, shares, peerings, tables } = await scene(t)
+  const names = () => tables.peerings().value.flatMap(each => (each.state === 'DELETING' ? [] : each.name))
+  await peerings.generateToken({ peerName: 'east' })
+  await send('PUT', 'isthmus/shares', { Services: ['api'], Callers: ['web@east'] })
+  const restore = await save()
+  await send('POST', 'isthmus/offboard', { Peer: 'east' })
+  await peerings.generateToken({ peerName: 'west' })
+  t.match(await restore(), /stay deleted: east\.\n.*isthmus snapshot restore FILE --with-deleted/)
+  t.same(names(), ['west'], 'the newer peering stays')
+  await restore('&with-deleted')
+  t.same(names(), ['east'])
+  t.same(await shares(), [])
+})
+
+t.test('deleted tokens return only with the flag, and newer ones keep their policies', async t => {
+  const { request, send, save } = await scene(t)
+  const create = async () => {
+    const policy = await send('PUT', 'acl/policy', { Name: 'writer', Rules: 'key_prefix "" { policy = "write" }' })
+    return { policy, ...(await send('PUT', 'acl/token', { Policies: [{ ID: policy.ID }] })) }
+  }
+  const former = await create()
+  const restore = await save()
+  await send('DELETE', `acl/token/${former.AccessorID}`)
+  await send('DELETE', `acl/policy/${former.policy.ID}`)
+  const newer = await create()
+  const statuses = () => Promise.all([former, newer].map(async each => (await request('PUT', 'kv/a', {}, each.SecretID)).status))
+  t.match(await restore(), `stay deleted: ${former.AccessorID}`)
+  t.same(await statuses(), [403, 200])
+  t.equal((await send('GET', 'acl/policy/name/writer')).ID, newer.policy.ID, 'the newer policy keeps its name')
+  await restore('&with-deleted')
+  t.same(await statuses(), [200, 403])
+})

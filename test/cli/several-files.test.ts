@@ -47,7 +47,7 @@ void t.test('services register: settings without effect are named', async t => {
   t.match(stderr, /^far: Connect\.SidecarService\.Proxy\.Upstreams\["b"\] has a listener only if the datacenter here is dc2/)
 })
 
-void t.test('config write: several entries are written in the order in which they depend on each other', async t => {
+void t.test('config write: several entries come from files, lists and the output of config read', async t => {
   const dir = t.testdir({
     'a-router.hcl':
       'Kind = "service-router"\nName = "web"\nRoutes = [{ Match { HTTP { PathPrefix = "/a" } } Destination { Service = "api" } }]\n',
@@ -56,21 +56,25 @@ void t.test('config write: several entries are written in the order in which the
   })
   const file = (name: string) => join(dir, name)
   const refused = await run(['config', 'write', file('b-defaults.hcl'), file('wrong.json')])
-  t.match(refused, { code: 1, stdout: '', stderr: 'Failed to decode config entry input service-defaults/x: 1 error occurred:' })
+  t.match(refused, {
+    code: 1,
+    stdout: '',
+    stderr: `Failed to decode config entry input service-defaults/x in ${file('wrong.json')}: 1 error occurred:`,
+  })
   // As GET /v1/config/KIND answers, with what only the other agent can know.
   const list =
     '[{"Kind": "service-defaults", "Name": "api", "Protocol": "http", "Hash": 16432141828414455514, "CreateIndex": 39, "ModifyIndex": 39}]'
   t.same(await run(['config', 'write', file('a-router.hcl'), '-', file('b-defaults.hcl')], list), {
     code: 0,
     stdout:
-      'Config entry written: service-defaults/api\nConfig entry written: service-defaults/web\nConfig entry written: service-router/web\n',
+      'Config entry written: service-router/web\nConfig entry written: service-defaults/api\nConfig entry written: service-defaults/web\n',
     stderr: '',
   })
   const read = async (name: string) => (await run(['config', 'read', '-kind=service-defaults', `-name=${name}`])).stdout
   const both = (await read('api')) + (await read('web'))
   t.match(await run(['config', 'write', '-'], both), {
     code: 0,
-    stdout: 'Config entry written: service-defaults/api\nConfig entry written: service-defaults/web\n',
+    stdout: 'Config entries unchanged: 2\n',
   })
   t.match(await run(['config', 'write', '-cas', '-modify-index=1', '-'], both), { code: 1, stderr: '-cas works for one config entry' })
   t.same(await run(['config', 'write', '-'], '[]'), { code: 0, stdout: '', stderr: 'The input has no config entry: nothing was written\n' })

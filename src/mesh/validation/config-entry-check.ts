@@ -1,6 +1,6 @@
 /**
  * Checks config entries beyond their schema, with Consul's error texts, and normalizes them for storing. Rules that involve other entries
- * are checked in agent/state/catalog/entries/config-entries.ts.
+ * are checked in agent/state/catalog/entries/entry-checks.ts.
  */
 import { multiError } from '../../lib/errors.ts'
 import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'

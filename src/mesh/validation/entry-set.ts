@@ -13,6 +13,15 @@ export interface EntryName {
   name: string
 }
 
+export function entryLabel({ kind, name }: EntryName): string {
+  return `${kind}/${name}`
+}
+
+/** Identifies an entry within its partition. */
+export function entryKey({ kind, name }: EntryName): string {
+  return keyOf(kind, name)
+}
+
 export class EntrySet implements ChainEntries {
   readonly partition: string
   readonly #entries: Map<string, ConfigEntry>

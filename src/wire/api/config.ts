@@ -3,6 +3,7 @@ import * as z from 'zod'
 import type { ConfigEntryKind, configEntryKinds } from '../../mesh/config/config-entry.ts'
 import type { Wire } from '../../lib/wire-form.ts'
 import type { ChainAnswer } from '../../mesh/routing/discovery-chain.ts'
+import type { AccessReport } from '../sharing/access-report.ts'
 import type { WhatIfAnswer } from '../views/ui-views.ts'
 import type { RecordJson, EmptyJson } from './json.ts'
 
@@ -10,6 +11,33 @@ export const WhatIfRequest = z.object({
   write: z.array(z.record(z.string(), z.unknown())).default([]),
   delete: z.array(z.object({ kind: z.string(), name: z.string() })).default([]),
 })
+
+export const writeAllLimits = { entries: 10_000, bytes: 16 * 1024 * 1024 } as const
+
+export const WriteAllRequest = z.object({
+  entries: z.array(z.record(z.string(), z.unknown())).default([]),
+})
+
+export interface EntryResult {
+  Kind: string
+  Name: string
+  Action: 'create' | 'update' | 'delete' | 'none'
+  /** The removed and added fields, as lines that begin with `-` or `+`. */
+  Diff: string[]
+  Warnings: string[]
+}
+
+export interface WriteAllResult {
+  Partition: string
+  /** The entries of the request in its order, followed by the other entries that the change concerns. */
+  Entries: EntryResult[]
+  /** The number of transactions; 0 if nothing changes. */
+  Steps: number
+  Warnings: string[]
+  Access?: AccessReport | undefined
+  /** The words of the commands in the warnings (lib/text/advice.ts). */
+  Commands?: string[][] | undefined
+}
 
 type Encoded<Kind extends ConfigEntryKind> = RecordJson<(typeof configEntryKinds)[Kind]>
 type OrNull<Json, Key extends keyof Json> = Omit<Json, Key> & { [Each in Key]: NonNullable<Json[Each]> | null }
@@ -29,6 +57,7 @@ export interface ConfigApi {
   'DELETE /v1/config/*': { response: boolean | EmptyJson }
   'GET /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
   'POST /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
+  'PUT /v1/isthmus/config': { request: typeof WriteAllRequest; response: WriteAllResult }
   'POST /v1/isthmus/whatif': { request: typeof WhatIfRequest; response: WhatIfAnswer }
 }
 

@@ -89,7 +89,7 @@ export function changedParts(before: unknown, after: unknown): [unknown, unknown
 }
 
 /** One line for each removed (`-`) and added (`+`) member or list element. */
-export function changeLines({ Before, After, Omitted }: AuditRecord): string[] {
+export function changeLines({ Before, After, Omitted }: Pick<AuditRecord, 'Before' | 'After' | 'Omitted'>): string[] {
   if (Omitted === 'all') return ['(too large to record)']
   // Nested members are named by their path, so that a list from which nothing was removed is not shown as an empty one.
   const lines = (sign: string, side: unknown, path = ''): string[] =>

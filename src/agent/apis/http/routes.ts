@@ -8,6 +8,7 @@ import { agentRoutes } from './endpoints/agent/agent.ts'
 import { auditRoutes } from './endpoints/operator/audit.ts'
 import { authorizeRoutes } from './endpoints/connect/authorize.ts'
 import { catalogRoutes } from './endpoints/catalog/catalog.ts'
+import { writeAllRoutes } from './endpoints/config/write-all.ts'
 import { configRoutes } from './endpoints/config/config-entries.ts'
 import { connectRoutes } from './endpoints/connect/connect.ts'
 import { coordinateRoutes } from './endpoints/catalog/coordinate.ts'
@@ -58,6 +59,7 @@ export const routes: readonly Route[] = [
   ...healthRoutes,
   ...peeringRoutes,
   ...configRoutes,
+  ...writeAllRoutes,
   ...exportRoutes,
   ...shareRoutes,
   ...appRoutes,

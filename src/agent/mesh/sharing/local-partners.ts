@@ -31,9 +31,9 @@ export function localPartnerProblem(
   service: string,
   proxy: NodeService,
   tables: Tables,
-  { isLinux = process.platform === 'linux', isEnvoy = false } = {},
+  { isLinux = process.platform === 'linux', isEnvoy = false, get = storedEntries(tables) } = {},
 ): { text: string; advice: string } | undefined {
-  const stated = sidecarSourceAddress(proxy, tables.configEntry('service-defaults', service).value?.meta?.[sourceAddressMeta])
+  const stated = sidecarSourceAddress(proxy, get('service-defaults', service)?.meta?.[sourceAddressMeta])
   if (stated !== undefined && stated !== hostSource) return undefined
   const problem = (cause: string, remedy: string) => ({
     text: `The app of ${service} cannot tell partners from local clients, because ${cause}.`,
@@ -78,7 +78,7 @@ export function refuseLocalPartners(written: readonly ConfigEntry[], source: Sha
   const names = named.includes('*') ? [...tables.services().value.keys()] : named
   for (const service of new Set(names.flatMap(name => [name, ...access.otherTargets(name)]))) {
     const proxies = tables.connectInstances(service).value.filter(each => each.service.kind)
-    const [problem] = proxies.flatMap(each => localPartnerProblem(service, each.service, tables) ?? [])
+    const [problem] = proxies.flatMap(each => localPartnerProblem(service, each.service, tables, { get }) ?? [])
     if (problem && isOpenToPartners(service, source, get, names) && !isOpenToPartners(service, source))
       throw new MeshError('bad-request', `Nothing was changed. ${problem.text} ${problem.advice}`)
   }

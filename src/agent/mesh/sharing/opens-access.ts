@@ -1,18 +1,17 @@
-/** Decides whether replacing a stored config entry would let any caller do more: a peer, a local service, or a client of a gateway. */
+/** Decides whether a change of config entries would let any caller do more: a peer, a local service, or a client of a gateway. */
 import { runInSlices } from '../../../lib/time/slices.ts'
-import { withChange } from '../../../mesh/access/group-removal.ts'
 import { loosensSettings } from '../../../mesh/access/loosened-settings.ts'
 import { mayImport } from '../../../mesh/authorization/imports.ts'
-import { type ConfigEntry, ExportedServices } from '../../../mesh/config/config-entry.ts'
+import { type ConfigEntry, configEntryKinds, ExportedServices } from '../../../mesh/config/config-entry.ts'
 import { otherService } from '../../../mesh/explain/boundary-cases.ts'
 import { importCalls } from '../../../mesh/explain/import-cases.ts'
 import { affectedNames, edgeEntryKinds, whatIf } from '../../../mesh/explain/what-if.ts'
 import type { Verdict } from '../../../mesh/explain/why-report.ts'
 import { namesByConsumer } from '../../../mesh/routing/exported.ts'
-import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
-import { type EntryName, EntrySet } from '../../../mesh/validation/entry-set.ts'
+import { type EntryName, type EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
+import { changedTables, writeOf } from '../../state/catalog/entries/changed-tables.ts'
 import { accessDeciding, effectsOfRestore } from './effects.ts'
 import type { SharingSource } from './sharing-view.ts'
 
@@ -22,19 +21,33 @@ type Versions = [before: EntrySet, after: EntrySet]
 const maxEdgeCases = 50_000
 const openness: Record<Verdict, number> = { deny: 0, unreachable: 0, depends: 1, unknown: 2, allow: 2 }
 
-/** `written` is the entry as its writer sent it. If the comparison is incomplete, the result is true unless the entry ends some access. */
-export async function opensAccess(written: ConfigEntry, source: Source): Promise<boolean> {
-  const { tables, datacenter } = source
-  const [{ kind }, name] = [written, configEntryName(written)]
-  const present = new EntrySet(tables.configEntries().value, tables.partitionName)
-  const versions: Versions = [present, withChange(present, [written], [], datacenter)]
-  const [before, after] = versions.map(each => each.get(kind, name))
-  if (!before || loosensSettings(before, after!) || addsExport(versions)) return true
-  if (kind === 'exported-services' || kind === 'jwt-provider') return false
-  if (kind === 'imported-services') return addsImport(versions)
-  if (edgeEntryKinds.some(each => each === kind)) return opensEdge(versions, source)
-  const decidesCalls = kind === 'sameness-group' || accessDeciding([{ kind, partition: tables.partitionName, before, after }]).length > 0
-  return decidesCalls && allowsCalls(versions, { kind, name }, source)
+/**
+ * The versions differ only in the `changed` entries. If the comparison is incomplete, the result is true, except for a single entry that
+ * ends some access.
+ */
+export async function opensAccess(versions: Versions, changed: readonly EntryName[], source: Source): Promise<boolean> {
+  const changes = changed.map(({ kind, name }) => ({ kind, name, before: versions[0].get(kind, name), after: versions[1].get(kind, name) }))
+  const isLooser = ({ before, after, ...name }: (typeof changes)[number]) =>
+    before && after
+      ? loosensSettings(before, after)
+      : hasDefaults(name) && loosensSettings(before ?? defaultsOf(name), after ?? defaultsOf(name))
+  if (changes.some(isLooser) || addsExport(versions)) return true
+  if (changed.some(each => each.kind === 'imported-services') && addsImport(versions)) return true
+  if (changed.some(({ kind }) => edgeEntryKinds.some(each => each === kind)) && (await opensEdge(versions, source))) return true
+  const deciding = changes.filter(({ kind, before, after }) => {
+    if (kind === 'exported-services' || kind === 'jwt-provider') return false
+    return kind === 'sameness-group' || accessDeciding([{ kind, partition: source.tables.partitionName, before, after }]).length > 0
+  })
+  return deciding.length > 0 && allowsCalls(versions, deciding, source)
+}
+
+/** True if default settings apply while the entry does not exist. */
+function hasDefaults({ kind }: EntryName): boolean {
+  return kind === 'mesh' || kind === 'proxy-defaults' || kind === 'service-defaults'
+}
+
+function defaultsOf({ kind, name }: EntryName): ConfigEntry {
+  return configEntryKinds[kind].parse({ kind, name })
 }
 
 function addsExport(versions: Versions): boolean {
@@ -60,21 +73,25 @@ async function opensEdge(versions: Versions, { tables, datacenter, defaultAction
   return changed.some(({ before, after }) => openness[after.verdict] > openness[before.verdict])
 }
 
-async function allowsCalls(versions: Versions, changed: EntryName, source: Source): Promise<boolean> {
+async function allowsCalls(versions: Versions, changed: readonly EntryName[], source: Source): Promise<boolean> {
   const { tables, defaultAction } = source
-  const affected = affectedNames(...versions, [changed])
-  const names = affected && [...affected].flatMap(each => namesLeadingTo(tables, each).value)
+  const affected = affectedNames(...versions, changed)
+  const routes = changedTables(tables, [...versions[1].entries()].map(writeOf))
+  const names = affected && [...affected].flatMap(each => namesLeadingTo(routes, each).value)
   // Allowing a partner counts even if `unshare` has removed its export, so intentions are compared as if they were exported.
-  const sources = changed.kind === 'service-intentions' ? versions[1].get(changed.kind, changed.name)!.sources : []
-  const consumers = sources.flatMap(({ peer, partition }) => (peer || partition ? { peer, partition } : []))
-  const services = [...(asWritten(versions[0].exports)?.services ?? []), { name: changed.name, consumers }]
+  const rows = changed.flatMap(({ kind, name }) => {
+    const sources = kind === 'service-intentions' ? versions.flatMap(each => each.get(kind, name)?.sources ?? []) : []
+    const consumers = sources.flatMap(({ peer, partition }) => (peer || partition ? { peer, partition } : []))
+    return consumers.length > 0 ? { name, consumers } : []
+  })
+  const services = [...(asWritten(versions[0].exports)?.services ?? []), ...rows]
   const exports = ExportedServices.parse({ kind: 'exported-services', name: tables.partitionName, services })
-  const entries = (set: EntrySet) => [...set.entries(), ...(consumers.length > 0 ? [exports] : [])]
+  const entries = (set: EntrySet) => [...set.entries(), ...(rows.length > 0 ? [exports] : [])]
   const { gained, lost, gaps } = await effectsOfRestore(
     [entries(versions[0]), entries(versions[1])],
     [defaultAction, defaultAction],
     source,
     names,
   )
-  return gained.length > 0 || (gaps.size > 0 && lost.length === 0)
+  return gained.length > 0 || (gaps.size > 0 && (lost.length === 0 || changed.length > 1))
 }

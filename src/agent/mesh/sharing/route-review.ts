@@ -13,9 +13,10 @@ import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { expanded } from '../../../mesh/sharing/group-expansion.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
-import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
+import type { EntryName, EntrySet } from '../../../mesh/validation/entry-set.ts'
 import type { ConcernedProxies, ProxyStream } from '../../../wire/cluster/server-link.ts'
 import { chainNames, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
+import { changedTables, type EntryTables, writeOf } from '../../state/catalog/entries/changed-tables.ts'
 import { withAffectedPeers } from '../../state/catalog/tables/peer-topics.ts'
 import { refuseLocalPartners } from './local-partners.ts'
 import { proxiesOfRoutes, sharingView, storedEntries, type SharingSource, type SharingView } from './sharing-view.ts'
@@ -33,16 +34,16 @@ export async function reviewOpenedAccess(
   written: readonly ConfigEntry[],
   source: SharingSource & { isTemporary: boolean },
   streams: (concerned: ConcernedProxies) => Promise<ProxyStream[]>,
+  deleted: readonly EntryName[] = [],
 ): Promise<void> {
-  const stored = storedEntries(source.tables)
-  const entries = written
-    .filter(each => reviewedKinds.has(each.kind))
-    .map(each => expanded(each, { partition: source.tables.partitionName, get: stored }))
-  const get: EntrySet['get'] = (kind, name) =>
-    (entries.find(each => each.kind === kind && isSameName(configEntryName(each), name)) as never) ?? stored(kind, name)
-  if (entries.length === 0) return
+  const reviewed = written.filter(each => reviewedKinds.has(each.kind))
+  if (reviewed.length === 0) return
+  const after = changedTables(source.tables, [...written.map(writeOf), ...deleted.map(each => ({ ...each, entry: undefined }))])
+  const context = { partition: after.partitionName, get: storedEntries(after) }
+  const get: EntrySet['get'] = (kind, name) => expanded(after.configEntry(kind, name).value, context)
+  const entries = reviewed.map(each => expanded(each, context))
   if (!source.isTemporary) refuseLocalPartners(entries, source, get)
-  const risks = [...newRisks(entries, sharingView(source), sharingView(source, get))]
+  const risks = [...newRisks(entries, sharingView(source), sharingView(source, get), after)]
   if (risks.length === 0) return
   const names = [...new Set(risks.map(each => each.access.name))]
   const view = sharingView({ ...source, proxies: await streams(proxiesOfRoutes(source, names, get)!) }, get)
@@ -52,8 +53,7 @@ export async function reviewOpenedAccess(
   }
 }
 
-function* newRisks(entries: readonly ConfigEntry[], before: SharingView, after: SharingView): Generator<Risk> {
-  const { tables } = before
+function* newRisks(entries: readonly ConfigEntry[], before: SharingView, after: SharingView, tables: EntryTables): Generator<Risk> {
   const isForAll = entries.some(each => each.kind === 'exported-services' || configEntryName(each) === '*')
   const concerned = isForAll ? chainNames(tables).value : entries.flatMap(each => namesLeadingTo(tables, configEntryName(each)).value)
   for (const name of new Set(concerned)) {

@@ -18,24 +18,9 @@ import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 import type { StoreLayer } from '../store/store-layer.ts'
 import { storeLimits, type Compare, type Op, type Txn, type TxnResult } from '../store/store.ts'
 import { actingAs, currentActor, type Actor, type CommittedChange } from '../../lib/actor.ts'
+import { auditLimits } from '../../lib/audit-limits.ts'
 import { redacted } from './redact.ts'
 import { subjects, type Stored, type Subject } from './subjects.ts'
-
-export const auditLimits = {
-  /**
-   * Retention limits for one group of records in one partition. Each server may exceed them by the fraction `slack` before it trims the
-   * group.
-   */
-  records: 2000,
-  bytes: 2 * 1024 * 1024,
-  slack: 0.05,
-  /**
-   * Size limits for `Before` and `After` together. Above `wholeBytes` only the changed parts are recorded; above `changeBytes` both are
-   * left out.
-   */
-  wholeBytes: 2048,
-  changeBytes: 32 * 1024,
-} as const
 
 const maxNameLength = 128
 
@@ -172,12 +157,11 @@ export class AuditWriter {
     const { store, clock, server: Server } = this.#options
     const Time = new Date(clock.nowMs()).toISOString()
     const used = txn.ops.reduce((sum, op) => sum + (op.op === 'put' ? op.value.length : 0), 0)
-    // Use at most half of the remaining transaction size. The other half is for keys and the other fields of the records.
-    const room = Math.min(auditLimits.changeBytes, (storeLimits.maxTxnBytes - used) / 2 / changes.length)
-    return changes.map(({ group, key, before, after, isPartial, stored: _stored, ...change }) => {
+    const values = valuesWithin(changes, storeLimits.maxTxnBytes - used)
+    return changes.map(({ group, key, Action, Kind, Name }, at) => {
       this.#sequence = Math.max(this.#sequence + 1, Math.floor(clock.nowMs()))
       const id = `${sortable(Math.max(store.revision, txn.after ?? 0))}-${sortable(this.#sequence)}-${this.#process}`
-      const record = { Time, Server, ...cause, ...change, ...fitted(redacted(before), redacted(after), room, isPartial) }
+      const record = { Time, Server, ...cause, Action, Kind, Name, ...values[at] }
       // Changes by peers, timers and services go to separate groups, so that they do not displace the records of operators' changes.
       const by = cause.Actor.From === undefined ? '-automatic' : group === 'config' && actor?.isServiceOwner ? '-of-services' : ''
       const own = keys.audit(`${group}${by}/${id}`)
@@ -201,6 +185,15 @@ export class AuditWriter {
       this.#options.logger.warn({ error: messageOf(error) }, 'failed to drop old audit records; a later change will retry')
     }
   }
+}
+
+/** Returns the values of the changes. If those exceed the `free` bytes of the transaction, each change gets an equal part. */
+function valuesWithin(changes: readonly Change[], free: number): Values[] {
+  const fittedTo = (room: number) => changes.map(each => fitted(redacted(each.before), redacted(each.after), room, each.isPartial))
+  const values = fittedTo(auditLimits.changeBytes)
+  if (Buffer.byteLength(JSON.stringify(values)) + changes.length * auditLimits.headerBytes <= free) return values
+  // The other half is for keys and the other fields of the records.
+  return fittedTo(Math.min(auditLimits.changeBytes, free / 2 / changes.length))
 }
 
 function fitted(before: unknown, after: unknown, room: number, isPartial: boolean): Values {

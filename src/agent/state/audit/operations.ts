@@ -25,6 +25,7 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/isthmus/guests/:name': 'guest write',
   'POST /v1/isthmus/guests/:name/convert': 'guest convert',
   'PUT /v1/config': 'config write',
+  'PUT /v1/isthmus/config': 'config write',
   'POST /v1/connect/intentions': 'intention create',
   'PUT /v1/connect/intentions/exact': 'intention write',
   'PUT /v1/connect/intentions/*': 'intention update',

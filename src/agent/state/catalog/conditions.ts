@@ -10,7 +10,7 @@ import { baseFloor } from './floors.ts'
 type Condition = Compare | CompareRange
 
 /** Leaves room for the ranges of a proposal, and for a condition that a wrapper of the store adds. */
-export const maxConditions = storeLimits.maxCompares - 4
+export const maxConditions = storeLimits.maxCompares - 6
 
 /**
  * The kinds of records whose conditions can be merged into ranges. Each maps to the floor that a deletion of such a record raises, or to
@@ -56,6 +56,12 @@ export function withinLimit(compare: readonly Compare[], revision: number): read
     else few = middle + 1
   }
   return [...single, ...inRanges(sorted, at => ranks[at]! < many, revision)]
+}
+
+/** The conditions that no config entry was written or deleted after `revision`. */
+export function noEntryChanged(revision: number): CompareRange[] {
+  const floors = ['config', baseFloor].map(name => ({ from: `${floorPrefix}${name}`, to: `${floorPrefix}${name}` }))
+  return [{ from: 'config/', to: 'config0' }, ...floors].map(range => ({ ...range, notAfter: revision }))
 }
 
 /** Upper bound on the number of conditions if the first `joined` gaps are closed. Each range adds a floor, besides the common floors. */

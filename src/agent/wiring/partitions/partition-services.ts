@@ -77,7 +77,8 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     freshness: (peer: string, service: string) => peerings.freshness(peer, service),
     query: (asked: string | GroupLookup, visibleTo: VisibleTo) => queries.answer(asked, visibleTo, peer => peerings.isSilent(peer)),
   }
-  configEntries.opensAccess = written => opensAccess(written, { tables, datacenter, defaultAction: acl.defaultIntention().value })
+  configEntries.opensAccess = (versions, changed) =>
+    opensAccess(versions, changed, { tables, datacenter, defaultAction: acl.defaultIntention().value })
   const review = new RestrictionReview({ records: openRestrictions, clock, logger })
   const revocationReview = new RevocationReview({ tables, records: new PeeringRecords(leaderStore, tables), datacenter, clock, logger })
   const catalogDuties: Duty[] = [
@@ -121,11 +122,12 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     const parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
     review.parts = parts
     revocationReview.parts = parts
-    configEntries.reviewAccess = written =>
+    configEntries.reviewAccess = (written, deleted) =>
       reviewOpenedAccess(
         written,
         { tables, datacenter, isTemporary: dataPlace(config) === undefined },
         async concerned => (await proxyStreams(parts, concerned)).streams,
+        deleted,
       )
     return traffic
   }

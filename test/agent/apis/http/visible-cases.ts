@@ -344,6 +344,12 @@ export const visibleCases: VisibleCase[] = [
     body: { Delete: [{ Kind: 'service-defaults', Name: 'web' }] },
     needs: ['service:write:web'],
   },
+  {
+    method: 'PUT',
+    route: '/v1/isthmus/config',
+    body: { Entries: [{ Kind: 'service-defaults', Name: 'written-together' }] },
+    needs: ['service:write:written-together'],
+  },
   { route: '/v1/internal/federation-states', needs: operatorRead },
   { route: '/v1/internal/federation-state/*', path: '/v1/internal/federation-state/dc1', needs: operatorRead },
   { route: '/v1/internal/federation-states/mesh-gateways', rows: () => [] },

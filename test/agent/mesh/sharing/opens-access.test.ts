@@ -111,9 +111,9 @@ t.test('a change during the review is not overwritten', async t => {
   const { configEntries, write } = await scene(t)
   const copy = await write(intentions(allow(web)))
   await write(intentions(allow(web), allow(acme)))
-  const review = configEntries.opensAccess!
-  configEntries.opensAccess = async written => {
-    const opens = await review(written)
+  const review = configEntries.opensAccess
+  configEntries.opensAccess = async (versions, changed) => {
+    const opens = await review(versions, changed)
     await write(intentions(deny(web)))
     return opens
   }

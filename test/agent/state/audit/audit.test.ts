@@ -1,7 +1,7 @@
 // The audit log of one server: what is recorded and for whom, secrets, limits, partitions and restores.
 import t, { type Test } from 'tap'
 import { actingAs, currentActor } from '../../../../src/agent/lib/actor.ts'
-import { auditLimits } from '../../../../src/agent/state/audit/audit-writer.ts'
+import { auditLimits } from '../../../../src/agent/lib/audit-limits.ts'
 import { putRecord } from '../../../../src/agent/state/catalog/commit.ts'
 import { keys } from '../../../../src/agent/state/catalog/keys.ts'
 import { SealedStore } from '../../../../src/agent/state/store/sealed-store.ts'

@@ -15,35 +15,28 @@ import {
   type CompiledChain,
 } from '../../../../mesh/routing/discovery-chain-compiler.ts'
 import { type ChainTarget, type DiscoveryChain, targetId } from '../../../../mesh/routing/discovery-chain.ts'
-import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
+import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { readTogether } from '../tables/read-set.ts'
 import type { Tables } from '../tables/tables.ts'
 import type { Reading } from '../tables/topics.ts'
 import { isOwnTarget } from '../../../../mesh/routing/exported.ts'
 import { asWritten, groupsNamedBy } from '../../../../mesh/sharing/group-expansion.ts'
+import type { Change } from '../../../../mesh/access/revocations.ts'
+import { changedTables, type EntryTables } from './changed-tables.ts'
 import { demandLength } from './chain-lengths.ts'
 
 export type ChainTables = Pick<Tables, 'configEntry' | 'defaultGroup' | 'indexOf' | 'partitionName' | 'peering'>
 type ListTables = Pick<Tables, 'configEntries'>
-
-/** An entry as it would be after the write; `entry` is undefined for a deletion. */
-interface Change {
-  kind: ConfigEntryKind
-  name: string
-  entry: ConfigEntry | undefined
-}
 
 /** Reads entries from the tables and records which ones were read. */
 class TableEntries implements ChainEntries {
   readonly topics = new Set<string>()
   index = 1
   readonly partition: string
-  readonly #tables: ChainTables
-  readonly #changes: readonly Change[]
+  readonly #tables: Omit<ChainTables, 'indexOf'>
 
-  constructor(tables: ChainTables, changes: readonly Change[] = []) {
+  constructor(tables: Omit<ChainTables, 'indexOf'>) {
     this.#tables = tables
-    this.#changes = changes
     this.partition = tables.partitionName
   }
 
@@ -54,15 +47,13 @@ class TableEntries implements ChainEntries {
   proxyDefaults = () => this.#get('proxy-defaults', 'global')
   samenessGroup = (name: string) => this.#get('sameness-group', name)
   defaultGroup = () => {
-    const stored = this.#read(this.#tables.defaultGroup())
-    const groups = [stored && this.samenessGroup(stored.name), ...this.#changes.map(({ entry }) => entry)]
-    return groups.filter(each => each?.kind === 'sameness-group').find(each => each.defaultForFailover)
+    const group = this.#read(this.#tables.defaultGroup())
+    return group && this.samenessGroup(group.name)
   }
   regionOfPeer = (peer: string) => this.#read(this.#tables.peering(peer))?.remote.locality?.region
 
   #get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
-    const change = this.#changes.find(each => each.kind === kind && isSameName(each.name, name))
-    return change ? (change.entry as EntryOf<K> | undefined) : this.#read(this.#tables.configEntry(kind, name))
+    return this.#read(this.#tables.configEntry(kind, name))
   }
 
   #read<T>({ value, index, topics }: Reading<T>): T {
@@ -101,8 +92,8 @@ export function callerOn(node: string, tables: Pick<Tables, 'node'>): ChainReque
 }
 
 /** Compiles the chain as it would be after the change. */
-export function compileWithChange(tables: ChainTables, request: ChainRequest, change: Change): CompiledChain {
-  return compileChain(request, new TableEntries(tables, [change]))
+export function compileWithChange(tables: EntryTables, request: ChainRequest, change: Change): CompiledChain {
+  return compileChain(request, new TableEntries(changedTables(tables, [change])))
 }
 
 /** True if local calls to the service fail over, by its resolver or by the default sameness group. */
@@ -132,7 +123,7 @@ export function passedThrough(chain: DiscoveryChain): ChainTarget | undefined {
 }
 
 /** Kinds of entries that chains are compiled from. */
-const chainKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
+export const chainKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
 const graphKinds: ReadonlySet<string> = new Set([
   ...chainKinds,
   'service-defaults',
@@ -150,13 +141,13 @@ export function concernsChains(kind: ConfigEntryKind): boolean {
   return graphKinds.has(kind)
 }
 
-/** Throws unless all affected chains stay valid. `together` lists the changes that are written in the same transaction. */
-export function demandValidChains(tables: Tables, datacenter: string, change: Change, together: readonly Change[] = []): void {
-  const exported = exportedNames(tables, change)
-  const entries = new TableEntries(tables, [change, ...together])
-  const stored = new TableEntries(tables)
+/** Throws unless all chains that the change affects are valid in `after`, which includes the changes that are made together with it. */
+export function demandValidChains(before: EntryTables, after: EntryTables, datacenter: string, change: Change): void {
+  const exported = exportedNames(after)
+  const entries = new TableEntries(after)
+  const stored = new TableEntries(before)
   const changed = `${change.kind}/${change.name}`
-  for (const service of concerned(tables, change, exported)) {
+  for (const service of concerned(after, change, exported)) {
     const request = { service, datacenter }
     const compiled = measureChain(request, entries)
     if (!compiled.ok) throw new MeshError('invalid', compiled.problem, { reason: compiled.reason })
@@ -167,13 +158,13 @@ export function demandValidChains(tables: Tables, datacenter: string, change: Ch
     if (entries.splitter(service) && entries.resolver(service)) demandValidForTcp(request, stored, entries)
   }
   // A service without a chain of its own has only one list of members, which always fits.
-  for (const service of addsDefaultMember(change.entry, tables) ? chainNames(tables).value : []) {
+  for (const service of addsDefaultMember(change.entry, before) ? chainNames(after).value : []) {
     const compiled = measureChain({ service, datacenter }, entries)
     if (compiled.ok) demandLength(compiled, () => measureChain({ service, datacenter }, stored), changed, entries)
   }
 }
 
-function addsDefaultMember(next: ConfigEntry | undefined, tables: Tables): boolean {
+function addsDefaultMember(next: ConfigEntry | undefined, tables: EntryTables): boolean {
   if (next?.kind !== 'sameness-group' || !next.defaultForFailover) return false
   return membersOnlyIn(next, tables.defaultGroup().value, tables.partitionName).length > 0
 }
@@ -203,17 +194,20 @@ export function namesWithoutDefaultFailover(tables: Tables, datacenter: string):
   return names
 }
 
+const exportedByEntry = new WeakMap<ConfigEntry, Set<string>>()
+
 /** Names that are exported to a peer or to a sameness group, which may gain one, in lower case. */
-function exportedNames(tables: Tables, change: Change): Set<string> {
-  const entry =
-    change.kind === 'exported-services' ? change.entry : asWritten(tables.configEntry('exported-services', tables.partitionName).value)
-  if (entry?.kind !== 'exported-services') return new Set()
-  const toPeers = entry.services.filter(({ consumers }) => consumers.some(({ peer, samenessGroup }) => peer || samenessGroup))
-  return new Set(toPeers.map(({ name }) => nameKey(name)))
+function exportedNames(tables: EntryTables): Set<string> {
+  const entry = asWritten(tables.configEntry('exported-services', tables.partitionName).value)
+  if (!entry) return new Set()
+  return exportedByEntry.getOrInsertComputed(entry, () => {
+    const toPeers = entry.services.filter(({ consumers }) => consumers.some(({ peer, samenessGroup }) => peer || samenessGroup))
+    return new Set(toPeers.map(({ name }) => nameKey(name)))
+  })
 }
 
 /** Returns the names of the services whose chains the change may affect. */
-function concerned(tables: Tables, { kind, name }: Change, exported: ReadonlySet<string>): Iterable<string> {
+function concerned(tables: ListTables, { kind, name }: Change, exported: ReadonlySet<string>): Iterable<string> {
   if (kind === 'exported-services') return exported
   if (kind === 'sameness-group') {
     const resolvers = tables.configEntries('service-resolver').value.filter(each => groupsNamedBy(each).includes(nameKey(name)))
@@ -238,7 +232,8 @@ export function namesLeadingTo(tables: ListTables, service: string): Reading<str
   })
 }
 
-function namesIn(entry: EntryOf<(typeof chainKinds)[number]>): string[] {
+/** Returns the services that the entry sends calls to. */
+export function namesIn(entry: EntryOf<(typeof chainKinds)[number]>): string[] {
   switch (entry.kind) {
     case 'service-router':
       return (entry.routes ?? []).flatMap(({ destination }) => destination?.service || [])

@@ -2,7 +2,7 @@
  * Writes config entries. An entry is validated by itself and together with the others before it is stored. Writing an identical entry
  * changes nothing. Every change passes the rule for revocations (revocation-rule.ts).
  */
-import { MeshError, multiError } from '../../../../lib/errors.ts'
+import { MeshError } from '../../../../lib/errors.ts'
 import { KeyedMutex } from '../../../../lib/keyed-mutex.ts'
 import { advised, isthmus, plainText } from '../../../../lib/text/advice.ts'
 import { ownPortMark } from '../../../../mesh/acl/defaults-permissions.ts'
@@ -12,20 +12,22 @@ import { itemKey, itemsOf, type ItemEntry, type ItemKind } from '../../../../mes
 import { isSuspended, type Suspension } from '../../../../mesh/sharing/suspension.ts'
 import { listsPeers, withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
-import { providersOf, type ServiceIntentions, IntentionSource } from '../../../../mesh/config/intention-entry.ts'
+import { type ServiceIntentions, IntentionSource } from '../../../../mesh/config/intention-entry.ts'
 import { keepRestrictions } from '../../../../mesh/validation/restrictions.ts'
 import type { ShareEntries, ShareEntry } from '../../../../mesh/sharing/shares.ts'
-import { hostConflict } from '../../../../mesh/authorization/imports.ts'
-import { isHttpLike, protocolOf } from '../../../../mesh/config/protocol.ts'
+import { protocolOf } from '../../../../mesh/config/protocol.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
-import { isSameName } from '../../../../mesh/names/service-name.ts'
+import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { storeLimits, type Compare, type Op, type Store } from '../../store/store.ts'
-import { batches } from '../../store/batches.ts'
 import type { Alongside } from '../pending-changes.ts'
-import { beginsChain, demandValidChains, concernsChains } from './chains.ts'
+import { beginsChain, concernsChains } from './chains.ts'
+import { changedTables, entrySetOf, type EntryTables, snapshotOf, writeOf } from './changed-tables.ts'
+import { EntryChecks, forEntry } from './entry-checks.ts'
+import { fitsTransaction, type OpensAccess, packed, planSteps, type StoredChange } from './write-steps.ts'
+import { noEntryChanged } from '../conditions.ts'
+import { entryKey, entryLabel, type EntryName } from '../../../../mesh/validation/entry-set.ts'
 import { changeView, type ChangeView, type EntryChange, withRoutes } from './change-view.ts'
-import { commit, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from '../commit.ts'
-import { providersOfEntry } from '../../../../mesh/edge/edge-tokens.ts'
+import { commit, commitAt, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from '../commit.ts'
 import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 import { captureMark, hasCaptureSettings } from '../../../../mesh/plan/transparent.ts'
@@ -39,12 +41,11 @@ import { sourcesFrom } from '../../../../mesh/authorization/effective-access.ts'
 import { withTermsMark } from '../../../../mesh/sharing/new-terms.ts'
 import { withStoredTerms } from '../../../../mesh/sharing/share-state.ts'
 import { revocationsForRemoval } from '../../../../mesh/access/group-removal.ts'
-import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
 import { closedCallText, keptClosedNotes } from '../../../../mesh/access/keep-closed.ts'
 import { type Change, markEvent, type PeerCall } from '../../../../mesh/access/revocations.ts'
 import { type Intent, ruleOn, type Ruling, storedRevocations } from './revocation-rule.ts'
-import { demandGroupChange, demandGroups, noEntryWritten } from './group-references.ts'
+import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 
 /**
  * Marks a stored service-defaults entry whose missing protocol means tcp. Before format 3, it meant the protocol of
@@ -59,6 +60,57 @@ export interface ShareChange {
   before?: ShareEntry
   after: ShareEntry
 }
+
+export interface EntryWrite {
+  entry: ConfigEntry
+  /** The revision that the stored entry must have; 0 means that the entry must not exist. */
+  cas?: number | undefined
+  /** If true, stored restrictions that the entry omits are removed instead of kept. */
+  isComplete?: boolean
+  exposesOwnPortOnly?: boolean
+}
+
+interface WriteOptions {
+  isDryRun?: boolean
+  /** If true, the calls that the change closes are revoked. */
+  revokes?: boolean | undefined
+}
+
+export interface EntryDeletion extends EntryName {
+  cas?: number | undefined
+}
+
+export interface WriteOutcome {
+  changes: StoredChange[]
+  /** The number of transactions that the changes take. */
+  steps: number
+}
+
+/** What a write of several entries would change in the present tables. */
+interface Plan {
+  /** The changes as their writer gave them. */
+  requested: StoredChange[]
+  /** Those changes after the rule for revocations. */
+  changes: StoredChange[]
+  /** The changes of other entries that the rule or Kubernetes adds. They only close access. */
+  added: StoredChange[]
+  /** The changes of intentions that must be stored first, because members leave a sameness group. */
+  revocations: StoredChange[]
+  ruling: Ruling
+  conditions: Compare[]
+  /** The stored entries and their revision, if the changes exceed one transaction. */
+  snapshot?: { stored: EntryTables; revision: number }
+}
+
+/** A plan, with the changes that were stored for it. */
+interface Attempt {
+  plan: Plan | undefined
+  written?: StoredChange[]
+  isComplete?: boolean
+}
+
+/** How often a write in steps starts again because another writer has changed an entry. */
+const maxInterruptions = 10
 
 export type ShareReview = ((changes: ShareChange[]) => void) | undefined
 
@@ -78,15 +130,6 @@ interface ChangeOptions {
 
 type Compute<C> = (view: ChangeView) => { entries: C[]; suspensions: Suspension[] }
 
-interface WriteOptions {
-  isComplete?: boolean
-  exposesOwnPortOnly?: boolean
-  revokes?: boolean
-}
-
-/** `repeat` means that the transaction has stored only changes which must come first. */
-type Outcome = boolean | 'repeat'
-
 interface Written<C> {
   before: ItemEntry | undefined
   change: C
@@ -99,9 +142,9 @@ export class ConfigEntries {
    */
   beforeChange: ((current: ConfigEntry, next: ConfigEntry | undefined, overridden: readonly string[]) => void) | undefined
   /** Hook that runs before a write which may open access to partners. It throws if they would get more than is shared. */
-  reviewAccess: ((written: readonly ConfigEntry[]) => Promise<void>) | undefined
-  /** Hook that decides whether the write of an outdated copy would open access. Until it is set, every such write is refused. */
-  opensAccess: ((written: ConfigEntry) => Promise<boolean>) | undefined
+  reviewAccess: ((written: readonly ConfigEntry[], deleted?: readonly EntryName[]) => Promise<void>) | undefined
+  /** Hook that decides whether a change would open access. Until it is set, every change counts as one that does. */
+  opensAccess: OpensAccess = () => Promise.resolve(true)
   /** Hook that returns the changes which must not be stored later than a sameness group. The Kubernetes controller sets it. */
   changesForGroup: ((next: SamenessGroup) => EntryChange[]) | undefined
   readonly #store: Store
@@ -118,66 +161,155 @@ export class ConfigEntries {
     this.#virtualIps = new VirtualIps(options.tables)
   }
 
-  /**
-   * Returns false if `cas` is not the stored revision; 0 means that the entry must not exist. Stored restrictions that the entry omits are
-   * kept, unless `isComplete` is set. Without `cas`, throws if the entry is an outdated copy of the stored one and would open access.
-   * With `revokes`, the calls that the write closes are revoked.
-   */
-  async write(entry: ConfigEntry, cas?: number, options: WriteOptions = {}): Promise<boolean> {
-    const { isComplete = false, exposesOwnPortOnly = false, revokes = false } = options
-    const given = { ...this.#checked(entry), ...(exposesOwnPortOnly && ownPortMark) }
-    const name = configEntryName(given)
-    await this.reviewAccess?.([keepRestrictions(isComplete ? undefined : this.#stored(given.kind, name), given)])
-    const isWritten = await this.#commit<Outcome | 'needs-revocations' | { newer: ConfigEntry }>(given.kind, () => {
-      const current = this.#stored(given.kind, name)
-      const kept = keepClaims(current, withStoredMarks(current, keepRestrictions(isComplete ? undefined : current, given)))
-      const next = withHostSettings(withTermsMark(current, kept), this.#tables)
-      // Writing an identical entry succeeds, whatever revision is given.
-      if (isSameRecord(current, next)) return { result: true }
-      if (cas !== undefined && cas !== (current?.modifyIndex ?? 0)) return { result: false }
-      if (cas === undefined && current && isOutdatedCopy(given, current)) return { result: { newer: current } }
-      const compare = this.#checkTogether(next.kind, name, next)
-      refuseUnenforced(next, this.#tables)
-      if (next.kind === 'sameness-group') {
-        const view = withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)
-        if (this.#revocationsFor(next, view).length > 0) return { result: 'needs-revocations' }
-      }
-      const key = keys.configEntry(next.kind, name)
-      const same = cas === undefined && next === given && !given.modifyIndex ? [] : [unchanged(key, current)]
-      return this.#propose({ kind: next.kind, name, entry: next }, [...compare, ...same], revokes ? 'revokes' : undefined)
-    })
-    if (typeof isWritten === 'boolean') return isWritten
-    if (isWritten === 'repeat') return this.write(entry, cas, options)
-    if (isWritten !== 'needs-revocations') {
-      if ((await this.opensAccess?.(given)) !== false) throw outdatedCopy(given, isWritten.newer)
-      // The review holds only for that version. After a further change, it is repeated.
-      return (await this.write(entry, isWritten.newer.modifyIndex, options)) || this.write(entry, undefined, options)
-    }
-    // The revocations go first. They may need several transactions, and by themselves they only close access.
-    await this.revokeShares(entries => this.#revocationsFor(given as SamenessGroup, entries))
-    return this.write(entry, cas, options)
+  /** Writes one entry like `writeAll`. Returns false if `cas` is not the stored revision. */
+  async write(
+    entry: ConfigEntry,
+    cas?: number,
+    { revokes, ...options }: Omit<EntryWrite, 'entry' | 'cas'> & Pick<WriteOptions, 'revokes'> = {},
+  ): Promise<boolean> {
+    return (await this.writeAll([{ entry, cas, ...options }], [], { revokes })) !== undefined
   }
 
-  /** Proposes a validated change of one entry, together with the changes of other entries that it needs. */
-  #propose(change: Change, conditions: Compare[], intent?: Intent): Proposal<Outcome> {
-    const group = change.entry?.kind === 'sameness-group' ? change.entry : undefined
-    const ruling = ruleOn([change, ...((group && this.changesForGroup?.(group)) ?? [])], intent, this.#tables, this.#datacenter)
-    const history = historyWrites(ruling.events, this.#tables)
-    const compare = [...conditions, ...ruling.compare, ...history.compare]
-    const ranges = [...ruling.ranges, ...(change.kind === 'sameness-group' ? [noEntryWritten(this.#tables)] : [])]
-    // The given change goes last, because the others may need transactions of their own.
-    const ops = ruling.changes.toReversed().flatMap(({ kind, name, entry }): Op | [] => {
-      const [key, stored] = [keys.configEntry(kind, name), this.#stored(kind, name)]
-      if (entry ? isSameRecord(stored, entry) : !stored) return []
-      return entry ? putEntry(key, stored, entry) : { op: 'delete', key }
+  /** Returns false if `cas` is not the stored revision. Deleting an entry that does not exist succeeds. The settings of `isthmus up` stay. */
+  async delete(kind: ConfigEntryKind, name: string, cas?: number): Promise<boolean> {
+    return (await this.writeAll([], [{ kind, name, cas }])) !== undefined
+  }
+
+  /**
+   * Writes and deletes entries in one transaction, and validates them as the state that they leave. A larger change takes several steps
+   * (write-steps.ts), and may fail between them. Returns undefined if a `cas` is not the stored revision. Throws if an entry without `cas`
+   * is an outdated copy of the stored one and would open access.
+   */
+  async writeAll(
+    given: readonly EntryWrite[],
+    deletions: readonly EntryDeletion[] = [],
+    { isDryRun, revokes }: WriteOptions = {},
+  ): Promise<WriteOutcome | undefined> {
+    const writes = this.#checkedWrites(given, given.length + deletions.length > 1)
+    const completed = writes.map(({ entry, isComplete }) => keepRestrictions(isComplete ? undefined : this.#storedOf(entry), entry))
+    await this.reviewAccess?.(completed, deletions)
+    const [only, other] = [...writes.map(each => each.entry), ...deletions]
+    const lock = only && !other ? only.kind : 'exported-services'
+    const reviewed = new Set<string>()
+    const unreviewed = (plan: Plan) => outdatedCopies(writes, plan.requested).filter(each => !reviewed.has(versionOf(each)))
+    const outcome: WriteOutcome = { changes: [], steps: 0 }
+    for (let interruptions = 0; interruptions < maxInterruptions;) {
+      const { plan, written, isComplete } = await this.#commit<Attempt>(lock, () => {
+        const plan = this.#plan(writes, deletions, revokes ? 'revokes' : undefined)
+        return !plan || isDryRun || plan.revocations.length + unreviewed(plan).length > 0 ? { result: { plan } } : this.#propose(plan)
+      })
+      if (!plan) return undefined
+      this.#report(plan.ruling)
+      const { requested, changes, added, revocations, snapshot } = plan
+      const outdated = unreviewed(plan)
+      if (written) {
+        addStep(outcome, written)
+        if (isComplete) return outcome
+      } else if (outdated.length > 0) {
+        await this.#refuseOpeningCopies(outdated, [...revocations, ...requested])
+        // The review holds only for these versions. After a further change, it is repeated.
+        for (const each of outdated) reviewed.add(versionOf(each))
+      } else if (isDryRun) {
+        const all = [...revocations, ...added, ...changes]
+        return { changes: all, steps: snapshot ? (await this.#stepsOf(plan, snapshot.stored)).length : Math.min(all.length, 1) }
+      } else if (revocations.length > 0) {
+        // The revocations may need several transactions, and by themselves they only close access.
+        await this.revokeShares(entries => this.#revocationsFor(writes, entries))
+        outcome.changes.push(...revocations)
+      } else if (await this.#writeSteps(await this.#stepsOf(plan, snapshot!.stored), snapshot!.revision, outcome)) return outcome
+      else interruptions += 1
+    }
+    throw new MeshError('conflict', 'other writers keep changing config entries between the steps of this change; repeat it')
+  }
+
+  #checkedWrites(writes: readonly EntryWrite[], namesEntries: boolean): EntryWrite[] {
+    const seen = new Set<string>()
+    return writes.map(({ entry: given, cas, isComplete = false, exposesOwnPortOnly }) => {
+      const entry = namesEntries ? forEntry(writeOf(given), () => this.#checked(given)) : this.#checked(given)
+      const name = writeOf(entry)
+      if (seen.has(entryKey(name))) throw new MeshError('bad-request', `${entryLabel(name)} is given twice; remove one of them`)
+      seen.add(entryKey(name))
+      return { cas, isComplete, entry: { ...entry, ...(exposesOwnPortOnly && ownPortMark) } }
     })
-    if (!history.isComplete) return { result: 'repeat', ops: history.ops, compare, ranges }
-    const [first = [], further] = batches([...history.ops, ...ops])
-    if (further) return { result: 'repeat', ops: first, compare, ranges }
-    this.#report(ruling)
-    // A name with a chain is dialled like a service, so it gets a virtual address.
-    const claim = change.entry && beginsChain(change.kind) ? this.#virtualIps.claim('', change.name) : { compare: [], ops: [] }
-    return { result: true, ops: [...first, ...claim.ops], compare: [...compare, ...claim.compare], ranges }
+  }
+
+  /** Returns undefined if the write changes nothing. */
+  #changeOf({ entry: given, isComplete }: EntryWrite, tables: EntryTables): StoredChange | undefined {
+    const before = asWritten(tables.configEntry(given.kind, configEntryName(given)).value)
+    const kept = keepClaims(before, withStoredMarks(before, keepRestrictions(isComplete ? undefined : before, given)))
+    const next = withHostSettings(withTermsMark(before, kept), this.#tables)
+    if (isSameRecord(before, next)) return undefined
+    // Reviews need the age that the entry will have, because the oldest of equally matching routes wins.
+    return { ...writeOf({ ...next, createIndex: before?.createIndex ?? this.#tables.revision + 1 }), before }
+  }
+
+  /** Returns undefined if the deletion changes nothing. */
+  #deletionOf({ kind, name }: EntryName, tables: EntryTables): StoredChange | undefined {
+    const before = asWritten(tables.configEntry(kind, name).value)
+    const entry = afterDeletion(kind, this.#tables)
+    return before && !(entry && isSameRecord(before, entry)) ? { kind, name, before, entry } : undefined
+  }
+
+  /** Throws if the changes are invalid. Returns undefined if a `cas` differs, except for an entry that already is as requested. */
+  #plan(writes: readonly EntryWrite[], deletions: readonly EntryDeletion[], intent: Intent | undefined): Plan | undefined {
+    const revocations = this.#revocationsFor(writes, withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(entry => ({
+      ...writeOf(entry),
+      before: this.#storedOf(entry),
+    }))
+    const stored = changedTables(this.#tables, revocations)
+    const given = [
+      ...writes.map(each => ({ cas: each.cas, change: this.#changeOf(each, stored) })),
+      ...deletions.map(each => ({ cas: each.cas, change: this.#deletionOf(each, stored) })),
+    ]
+    if (given.some(({ cas, change }) => change && cas !== undefined && cas !== (change.before?.modifyIndex ?? 0))) return undefined
+    const requested = given.flatMap(each => each.change ?? [])
+    const checks = new EntryChecks(stored, requested, this.#datacenter)
+    for (const change of requested) {
+      const check = () => {
+        if (change.before) this.beforeChange?.(change.before, change.entry, [])
+        checks.demandValid(change)
+      }
+      if (given.length > 1) forEntry(change, check)
+      else check()
+    }
+    const ruling = ruleOn([...requested, ...this.#changesForGroups(requested)], intent, this.#tables, this.#datacenter)
+    const changes = effectiveChanges(ruling.changes.slice(0, requested.length), stored)
+    const added = effectiveChanges(ruling.changes.slice(requested.length), stored)
+    const snapshot = !fitsTransaction(changes) && { stored: snapshotOf(this.#tables), revision: this.#tables.revision }
+    const conditions = [...checks.conditions, ...ruling.compare]
+    return { requested, changes, added, revocations, ruling, conditions, ...(snapshot && { snapshot }) }
+  }
+
+  /** Throws if two of the changes would concern one entry, because each was computed without the other. */
+  #changesForGroups(requested: readonly Change[]): Change[] {
+    const seen = new Set(requested.map(entryKey))
+    return requested.flatMap(({ entry }) => {
+      if (entry?.kind !== 'sameness-group') return []
+      const changes = effectiveChanges(this.changesForGroup?.(entry) ?? [], this.#tables)
+      const twice = changes.find(each => seen.has(entryKey(each)))
+      if (twice)
+        throw new MeshError('conflict', `sameness-group/${entry.name} also changes ${entryLabel(twice)}; first write that group by itself`)
+      for (const each of changes) seen.add(entryKey(each))
+      return changes
+    })
+  }
+
+  /** Proposes the whole plan if it fits into one transaction, and otherwise the next part of what must precede its changes. */
+  #propose(plan: Plan): Proposal<Attempt> {
+    const { changes, added, ruling, conditions } = plan
+    const history = historyWrites(ruling.events, this.#tables)
+    const storing = (written: StoredChange[], isComplete: boolean): Proposal<Attempt> => {
+      const { ops, compare, ranges } = this.#transactionOf(written, conditions)
+      return {
+        result: { plan, written, isComplete },
+        ops: [...history.ops, ...ops],
+        compare: [...compare, ...history.compare],
+        ranges: [...ranges, ...ruling.ranges],
+      }
+    }
+    if (!history.isComplete) return storing([], false)
+    if (fitsTransaction([...added, ...changes])) return storing([...added, ...changes], true)
+    return added.length > 0 ? storing(packed(added.map(each => [each]))[0]!, false) : { result: { plan } }
   }
 
   /** Gives the actor a note for each call that stays closed. A repeated attempt adds none twice. */
@@ -187,9 +319,64 @@ export class ConfigEntries {
     notes?.push(...keptClosedNotes(calls, this.#tables.partitionName).filter(each => !known.has(plainText(each))))
   }
 
-  /** Returns the intentions that must change before the members that `next` lacks leave the group. */
-  #revocationsFor(next: SamenessGroup, view: ShareEntries): ServiceIntentions[] {
-    return revocationsForRemoval(view, next, this.#tables.configEntries('service-intentions').value)
+  /** Returns the intentions that must change before members leave the written sameness groups. */
+  #revocationsFor(writes: readonly EntryWrite[], view: ShareEntries): ServiceIntentions[] {
+    const groups = writes.flatMap(({ entry }) => (entry.kind === 'sameness-group' ? entry : []))
+    const revocations = groups.map(group => revocationsForRemoval(view, group, this.#tables.configEntries('service-intentions').value))
+    // Two groups may concern the same entry. The write is planned again after these revocations, and then finds those of the next group.
+    return revocations.find(each => each.length > 0) ?? []
+  }
+
+  async #refuseOpeningCopies(copies: readonly OutdatedCopy[], changes: readonly Change[]): Promise<void> {
+    const after = changedTables(snapshotOf(this.#tables), changes)
+    for (const { given, stored } of copies) {
+      const kept = writeOf(stored)
+      if (await this.opensAccess([entrySetOf(changedTables(after, [kept])), entrySetOf(after)], [kept])) throw outdatedCopy(given, stored)
+    }
+  }
+
+  #stepsOf({ changes, added, revocations }: Plan, snapshot: EntryTables): Promise<StoredChange[][]> {
+    const stored = changedTables(snapshot, [...revocations, ...added])
+    return planSteps(changes, { stored, datacenter: this.#datacenter, opensAccess: this.opensAccess })
+  }
+
+  /** Adds the written steps to `outcome`. Returns false if another writer has changed an entry or a revocation after `revision`. */
+  async #writeSteps(steps: readonly StoredChange[][], revision: number, outcome: WriteOutcome): Promise<boolean> {
+    const tables = this.#tables
+    for (const step of steps) {
+      const propose = (): Proposal<boolean> => {
+        if (Math.max(tables.configEntries().index, tables.histories.index) > revision) return { result: false }
+        const { ranges, ...transaction } = this.#transactionOf(step)
+        return { result: true, ...transaction, ranges: [...ranges, { from: keys.history(''), to: 'history0', notAfter: revision }] }
+      }
+      const committed = await this.#locks.run('graph', () => commitAt(this.#store, tables, propose))
+      if (!committed.result) return false
+      addStep(outcome, step)
+      revision = committed.revision
+    }
+    return true
+  }
+
+  /** The `conditions` suffice only for one entry. A transaction of several fails if any config entry changes meanwhile. */
+  #transactionOf(changes: readonly StoredChange[], conditions?: Compare[]): Required<Omit<Proposal<never>, 'result'>> {
+    const ops = changes.map(({ kind, name, before, entry }): Op => {
+      const key = keys.configEntry(kind, name)
+      return entry ? putEntry(key, before, entry) : { op: 'delete', key }
+    })
+    // A name with a chain is dialled like a service, so it gets a virtual address.
+    const chains = new Map(changes.filter(each => each.entry && beginsChain(each.kind)).map(({ name }) => [nameKey(name), name]))
+    const claims = [...chains.values()].map(name => this.#virtualIps.claim('', name))
+    ops.push(...claims.flatMap(each => each.ops))
+    const compare = claims.flatMap(each => each.compare)
+    const [only, other] = changes
+    // A change of a group depends on entries that do not name it yet, which another server may write at the same time.
+    if (!conditions || !only || other || only.kind === 'sameness-group')
+      return { ops, compare, ranges: noEntryChanged(this.#tables.revision) }
+    return { ops, compare: [unchanged(keys.configEntry(only.kind, only.name), only.before), ...conditions, ...compare], ranges: [] }
+  }
+
+  #storedOf(entry: ConfigEntry): ConfigEntry | undefined {
+    return this.#stored(entry.kind, configEntryName(entry))
   }
 
   #stored<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
@@ -339,6 +526,7 @@ export class ConfigEntries {
       const ops = suspensions.flatMap(each =>
         isSameRecord(view.suspension(each.peer), each) ? [] : putRecord(keys.suspension(each.peer), each),
       )
+      const checks = new EntryChecks(this.#tables, entries, this.#datacenter)
       let bytes = 0
       let isComplete = true
       let isAtomic: boolean | undefined
@@ -347,7 +535,8 @@ export class ConfigEntries {
         const before = view.entry(kind, name)
         const entry = change.entry && withTermsMark(before, change.entry)
         if (entry ? isSameRecord(before, entry) : before === undefined) return []
-        for (const each of this.#checkTogether(kind, name, entry, entries, overridden)) compare.set(each.key, each)
+        if (before) this.beforeChange?.(this.#stored(kind, name)!, entry, overridden)
+        checks.demandConsistent({ kind, name, entry })
         const key = keys.configEntry(kind, name)
         const op: Op = entry ? putEntry(key, before, entry) : { op: 'delete', key }
         const isFirst = bytes === 0
@@ -370,6 +559,7 @@ export class ConfigEntries {
       // No Kubernetes resource undoes a revocation.
       if (intent === 'revokes') refineActor({ undoneBy: undefined })
       if (isDryRun) return { result }
+      for (const each of checks.conditions) compare.set(each.key, each)
       const events = leavesNoHistory ? [] : historyEvents(entries, view, currentActor())
       const history = historyWrites([...events, ...ruling.events], this.#tables)
       const conditions = [...compare.values(), ...ruling.compare, ...history.compare]
@@ -382,7 +572,7 @@ export class ConfigEntries {
   /** The form in which a complete `write` would store the entry. Throws if it is invalid by itself. */
   validated<E extends ConfigEntry>(entry: E): E {
     const next = keepRestrictions(undefined, this.#checked(entry)) as E
-    refuseUnenforced(next, this.#tables)
+    refuseUnenforced(next, this.#tables, changedTables(this.#tables, [writeOf(next)]))
     return next
   }
 
@@ -408,22 +598,6 @@ export class ConfigEntries {
         ? { ...each, rules: each.rules?.map(({ lacksMatches: _matches, lacksServices: _services, ...rule }) => rule) }
         : each
     return isSameRecord(unmarked(current), unmarked(withHostSettings(withTermsMark(current, next), this.#tables))) ? 'same' : 'different'
-  }
-
-  /** Returns false if `cas` is not the stored revision. Deleting an entry that does not exist succeeds. The settings of `isthmus up` stay. */
-  async delete(kind: ConfigEntryKind, name: string, cas?: number): Promise<boolean> {
-    const isDeleted = await this.#commit<Outcome>(kind, () => {
-      const current = this.#tables.configEntry(kind, name).value
-      if (!current) return { result: true }
-      if (cas !== undefined && cas !== current.modifyIndex) return { result: false }
-      const rest = afterDeletion(kind, this.#tables)
-      if (rest && isSameRecord(current, rest)) return { result: true }
-      const compare = this.#checkTogether(kind, name, undefined)
-      const key = keys.configEntry(kind, name)
-      const same = cas === undefined ? [] : [unchanged(key, current)]
-      return this.#propose({ kind, name, entry: rest }, [...compare, ...same])
-    })
-    return isDeleted === 'repeat' ? this.delete(kind, name, cas) : isDeleted
   }
 
   /**
@@ -453,133 +627,6 @@ export class ConfigEntries {
       ? this.#locks.run('graph', write)
       : write()
   }
-
-  /** Throws if the entries would contradict each other. Returns the conditions under which the check holds. */
-  #checkTogether(
-    kind: ConfigEntryKind,
-    name: string,
-    next: ConfigEntry | undefined,
-    together: readonly EntryChange[] = [],
-    overridden: readonly string[] = [],
-  ): Compare[] {
-    const current = this.#stored(kind, name)
-    if (current) this.beforeChange?.(current, next, overridden)
-    if (kind === 'sameness-group') demandGroupChange(name, next as SamenessGroup | undefined, this.#tables)
-    return [...(next ? demandGroups(next, this.#tables) : []), ...this.#checkKind(kind, name, next, together)]
-  }
-
-  #checkKind(kind: ConfigEntryKind, name: string, next: ConfigEntry | undefined, together: readonly EntryChange[]): Compare[] {
-    if (kind === 'service-intentions') return next?.kind === kind ? this.#checkIntentions(next, together) : []
-    if (next?.kind === 'api-gateway' || next?.kind === 'http-route') return this.#checkProviders(providersOfEntry(next))
-    if (next?.kind === 'imported-services' || (next?.kind === 'service-defaults' && next.destination)) this.#checkHosts(next)
-    if (next?.kind === 'mesh' || (kind === 'file-system-certificate' && !next)) return this.#checkGuestCertificate(name, next)
-    if (kind === 'jwt-provider' && next === undefined) this.#refuseInUse(name)
-    if (concernsChains(kind)) demandValidChains(this.#tables, this.#datacenter, { kind, name, entry: next }, together)
-    if (kind !== 'service-defaults' && kind !== 'proxy-defaults') return []
-    const compare: Compare[] = []
-    if (next?.kind === kind && next.mutualTlsMode === 'permissive') {
-      const mesh = this.#tables.configEntry('mesh', 'mesh').value
-      if (!mesh?.allowEnablingPermissiveMutualTls) {
-        throw new MeshError(
-          'invalid',
-          'cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false in the mesh config entry',
-        )
-      }
-      compare.push(unchanged(keys.configEntry('mesh', 'mesh'), mesh))
-    }
-    const concerned =
-      kind === 'service-defaults'
-        ? [this.#tables.configEntry('service-intentions', name).value]
-        : this.#tables.configEntries('service-intentions').value
-    for (const intentions of concerned.map(asWritten)) {
-      // Intentions that change together with the protocol are checked in their new form.
-      if (!intentions || !hasPermissions(intentions) || isReplaced(intentions, together)) continue
-      refuseOnBytes(intentions.name, this.#protocolWith(intentions.name, kind, next))
-      compare.push(unchanged(keys.configEntry('service-intentions', intentions.name), intentions))
-    }
-    return compare
-  }
-
-  /** An imported host must lead to one service, and must not be the address of a `Destination`. */
-  #checkHosts(next: EntryOf<'imported-services' | 'service-defaults'>): void {
-    const isOther = (each: typeof next) => each.kind !== next.kind || !isSameName(each.name, next.name)
-    const stored = [
-      ...this.#tables.configEntries('imported-services').value,
-      ...(next.kind === 'imported-services' ? this.#tables.configEntries('service-defaults').value.filter(each => each.destination) : []),
-    ]
-    const all = [...stored.filter(isOther), next]
-    const imports = all.filter(each => each.kind === 'imported-services')
-    const destinations = all.flatMap(each =>
-      each.kind === 'service-defaults' ? { name: each.name, addresses: each.destination?.addresses ?? [] } : [],
-    )
-    const problem = hostConflict(imports, destinations)
-    if (problem !== undefined) throw new MeshError('invalid', problem)
-  }
-
-  /**
-   * Checks that the certificate in `Guests.Certificate` of the mesh entry exists after the change. `next` is undefined if the certificate
-   * `name` is being deleted.
-   */
-  #checkGuestCertificate(name: string, next: ConfigEntry | undefined): Compare[] {
-    if (next?.kind !== 'mesh') {
-      const mesh = this.#tables.configEntry('mesh', 'mesh').value
-      if (!isSameName(mesh?.guests?.certificate ?? '', name)) return [unchanged(keys.configEntry('mesh', 'mesh'), mesh)]
-      throw new MeshError('invalid', `cannot delete the file-system-certificate ${name}: Guests.Certificate of the mesh entry names it`)
-    }
-    const named = next.guests?.certificate
-    if (!named) return []
-    const certificate = this.#tables.configEntry('file-system-certificate', named).value
-    if (certificate) return [unchanged(keys.configEntry('file-system-certificate', named), certificate)]
-    throw new MeshError(
-      'invalid',
-      `Guests.Certificate: there is no file-system-certificate ${JSON.stringify(named)}; write that entry first`,
-    )
-  }
-
-  #checkProviders(names: readonly string[]): Compare[] {
-    const providers = names.map(each => [each, this.#tables.configEntry('jwt-provider', each).value] as const)
-    const missing = providers.filter(([, provider]) => provider === undefined)
-    if (missing.length > 0) {
-      throw new MeshError('invalid', multiError(missing.map(([each]) => `Referenced JWT Provider does not exist. Provider Name: ${each}`)))
-    }
-    return providers.map(([each, provider]) => unchanged(keys.configEntry('jwt-provider', each), provider))
-  }
-
-  #checkIntentions(next: ServiceIntentions, together: readonly EntryChange[]): Compare[] {
-    const compare = this.#checkProviders(providersOf(next))
-    if (!hasPermissions(next)) return compare
-    const defaults = together.find(each => each.kind === 'service-defaults' && isSameName(each.name, next.name))
-    refuseOnBytes(
-      next.name,
-      defaults ? this.#protocolWith(next.name, 'service-defaults', defaults.entry) : this.#tables.protocol(next.name).value,
-    )
-    return [
-      ...compare,
-      unchanged(keys.configEntry('service-defaults', next.name), this.#tables.configEntry('service-defaults', next.name).value),
-      unchanged(keys.configEntry('proxy-defaults', 'global'), this.#tables.configEntry('proxy-defaults', 'global').value),
-    ]
-  }
-
-  #refuseInUse(provider: string): void {
-    for (const entry of this.#tables.configEntries('service-intentions').value) {
-      if (!providersOf(entry).some(each => each.toLowerCase() === provider.toLowerCase())) continue
-      throw new MeshError(
-        'invalid',
-        `cannot delete jwt provider config entry referenced by an intention. Provider name: ${provider}, intention name: ${entry.name}`,
-      )
-    }
-    for (const entry of [...this.#tables.configEntries('api-gateway').value, ...this.#tables.configEntries('http-route').value]) {
-      if (providersOfEntry(entry).some(each => each.toLowerCase() === provider.toLowerCase()))
-        throw new MeshError('invalid', `cannot delete the jwt-provider ${provider}: ${entry.kind}/${entry.name} asks for its tokens`)
-    }
-  }
-
-  /** The protocol of a service once `next` has replaced the entry of its kind. */
-  #protocolWith(service: string, kind: 'service-defaults' | 'proxy-defaults', next: ConfigEntry | undefined): string {
-    const own = kind === 'service-defaults' ? next : this.#tables.configEntry('service-defaults', service).value
-    const global = kind === 'proxy-defaults' ? next : this.#tables.configEntry('proxy-defaults', 'global').value
-    return protocolOf(own?.kind === 'service-defaults' ? own : undefined, global?.kind === 'proxy-defaults' ? global : undefined)
-  }
 }
 
 /**
@@ -601,9 +648,35 @@ function ofCommand(intent: Intent): Intent | undefined {
   return currentActor()?.claimedFile ? undefined : intent
 }
 
-/** True if the entry was read from this cluster, before the last change of the stored one. */
-function isOutdatedCopy({ createIndex, modifyIndex }: ConfigEntry, stored: ConfigEntry): boolean {
-  return createIndex === stored.createIndex && modifyIndex > 0 && modifyIndex < stored.modifyIndex
+/** Returns the changes that differ from the stored entries. */
+function effectiveChanges(changes: readonly Change[], stored: EntryTables): StoredChange[] {
+  return changes.flatMap(({ kind, name, entry }) => {
+    const before = asWritten(stored.configEntry(kind, name).value)
+    return (entry ? isSameRecord(before, entry) : !before) ? [] : { kind, name, before, entry }
+  })
+}
+
+function addStep(outcome: WriteOutcome, written: readonly StoredChange[]): void {
+  outcome.changes.push(...written)
+  if (written.length > 0) outcome.steps += 1
+}
+
+interface OutdatedCopy {
+  given: ConfigEntry
+  stored: ConfigEntry
+}
+
+function versionOf({ stored }: OutdatedCopy): string {
+  return `${entryKey(writeOf(stored))} ${stored.modifyIndex}`
+}
+
+/** Returns the writes that change an entry, and were read from this cluster before the last change of that entry. */
+function outdatedCopies(writes: readonly EntryWrite[], changes: readonly StoredChange[]): OutdatedCopy[] {
+  const changed = new Map(changes.map(each => [entryKey(each), each.before]))
+  return writes.flatMap(({ entry: given, cas }) => {
+    const stored = cas === undefined && given.modifyIndex > 0 && changed.get(entryKey(writeOf(given)))
+    return stored && given.createIndex === stored.createIndex && given.modifyIndex < stored.modifyIndex ? { given, stored } : []
+  })
 }
 
 function outdatedCopy(given: ConfigEntry, stored: ConfigEntry): MeshError {
@@ -652,23 +725,4 @@ function storedForm<E extends ConfigEntry>(normal: E): E {
     ...(normal.kind === 'service-defaults' && !normal.protocol && saysTcp),
     ...(hasCaptureSettings(normal) && captureMark),
   }
-}
-
-function isReplaced(stored: ServiceIntentions, changes: readonly EntryChange[]): boolean {
-  return changes.some(
-    ({ kind, name, entry }) => kind === stored.kind && isSameName(name, stored.name) && !(entry && isSameRecord(stored, entry)),
-  )
-}
-
-function hasPermissions(entry: ServiceIntentions): boolean {
-  return entry.sources.some(source => source.permissions?.length)
-}
-
-function refuseOnBytes(service: string, protocol: string): void {
-  if (isHttpLike(protocol)) return
-  throw new MeshError(
-    'invalid',
-    `service ${JSON.stringify(service)} has protocol ${JSON.stringify(protocol)}, which is incompatible with L7 intentions permissions`,
-    { reason: 'needs-http' },
-  )
 }

@@ -5,26 +5,27 @@ import type { ApiGateway } from '../../../../mesh/config/gateway-entry.ts'
 import { refusalText } from '../../../../mesh/catalog/unenforced-extension.ts'
 import { unboundGuard, unenforcedSetting } from '../../../../mesh/validation/unenforced.ts'
 import { isParent } from '../../../../mesh/edge/binding.ts'
-import type { Tables } from '../tables/tables.ts'
+import type { EntryTables } from './changed-tables.ts'
 
-export function refuseUnenforced(next: ConfigEntry, tables: Tables): void {
+/** `after` includes the changes that are made together with this one. */
+export function refuseUnenforced(next: ConfigEntry, stored: EntryTables, after: EntryTables): void {
   const found =
-    unenforcedSetting(next) ?? (next.kind === 'http-route' ? unboundGuard(next, tables.configEntries('api-gateway').value) : undefined)
+    unenforcedSetting(next) ?? (next.kind === 'http-route' ? unboundGuard(next, after.configEntries('api-gateway').value) : undefined)
   if (found) throw new MeshError('invalid', refusalText(found))
-  if (next.kind === 'api-gateway') refuseUnbinding(next, tables)
+  if (next.kind === 'api-gateway') refuseUnbinding(next, stored, after)
 }
 
 /**
  * Throws if the change of a gateway would detach an HTTP route that requires a JWT, because other routes would then get its requests. A
  * route that is already detached does not block the change. When the first gateway is written, all existing routes are checked against it.
  */
-function refuseUnbinding(next: ApiGateway, tables: Tables): void {
-  const current = tables.configEntry('api-gateway', next.name).value
-  const isFirst = tables.configEntries('api-gateway').value.length === 0
-  for (const route of tables.configEntries('http-route').value) {
+function refuseUnbinding(next: ApiGateway, stored: EntryTables, after: EntryTables): void {
+  const current = stored.configEntry('api-gateway', next.name).value
+  const isFirst = stored.configEntries('api-gateway').value.length === 0
+  for (const route of after.configEntries('http-route').value) {
     const here = isFirst ? route : { ...route, parents: route.parents?.filter(each => isParent(each, next)) ?? [] }
     if ((!isFirst && !here.parents?.length) || (current && unboundGuard(here, [current]))) continue
-    const found = unboundGuard(here, [next])
+    const found = unboundGuard(here, after.configEntries('api-gateway').value)
     if (found)
       throw new MeshError(
         'invalid',

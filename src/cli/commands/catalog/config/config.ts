@@ -5,19 +5,13 @@ import { warnOf } from '../../../../api-client/client.ts'
 import { doing } from '../../../../api-client/errors.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { readText } from '../../../../lib/host/user-input.ts'
-import { agentCommand, say, wholeNumber, type AgentCall } from '../../../command.ts'
-import { withFlags } from '../../../with-flags.ts'
-import { readEntries } from './documents.ts'
+import { agentCommand, say, wholeNumber } from '../../../command.ts'
+import { entryName, partitionOfFile } from './documents.ts'
+import { inPartition, writeEntries, type WriteFlags } from './write.ts'
 import type { CliContext } from '../../../context.ts'
-import { withCommands } from '../../../../lib/text/advice.ts'
-import { readCommandsHeader } from '../../../../lib/text/commands-header.ts'
 import { field, parseDocument } from '../../../../lib/text/document.ts'
-import { isMissing, KnownNames, printNotes } from '../../../known-names.ts'
+import { isMissing, printNotes } from '../../../known-names.ts'
 import { warnOfDetached } from '../../../detached-proxies.ts'
-import { withNextStep } from '../../../../api-client/next-steps.ts'
-import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
-import { parseConfigEntry } from '../../../../mesh/config/config-entry.ts'
-import { partitionOfEntry } from '../../../../mesh/config/entry-partition.ts'
 
 interface CasFlags {
   cas?: boolean
@@ -52,62 +46,10 @@ export function registerConfig(program: Command, context: CliContext): void {
 }
 
 function registerWrite(config: Command, context: CliContext): void {
-  const command = agentCommand<CasFlags>(config, 'write', 'Create or replace config entries', context, async call => {
-    if (call.args.length === 0) throw new UserError('Must provide exactly one positional argument to specify the config entry to write')
-    const cas = casOf(call.flags)
-    const entries = await readEntries(call.args, context)
-    if (entries.length === 0) context.stderr.write('The input has no config entry: nothing was written\n')
-    if (cas !== undefined && entries.length > 1) throw new UserError('-cas works for one config entry at a time')
-    // Check the form of all entries before any is written. The agent checks the rest.
-    for (const entry of entries) checkForm(entry, entries.length > 1)
-    const partitions = entries.map(entry => partitionOfFile(entry, call.flags))
-    for (const partition of new Set(partitions)) {
-      const some = entries.filter((_, i) => partitions[i] === partition)
-      const there = inPartition(call, partition)
-      const known = new KnownNames(there.client)
-      for (const entry of some) await writeEntry(there, entry, cas, known)
-      const guarded = some.filter(each => field(each, 'kind') === 'service-intentions').map(each => entryName(each, 'service-intentions'))
-      if (guarded.length > 0) await warnOfDetached(there, guarded)
-    }
-  })
-  withCas(command.argument('[files...]', 'HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
-}
-
-/** Returns the entry's `Partition` field. That field overrides the environment, but must not contradict --partition. */
-function partitionOfFile(entry: Record<string, unknown>, flags: Pick<CasFlags, 'partition'>): string | undefined {
-  const named = partitionOfEntry(entry)
-  if (named === undefined || !flags.partition || flags.partition === named) return named
-  throw new UserError(`the entry has Partition ${JSON.stringify(named)}, and --partition is ${flags.partition}; leave out one of them`)
-}
-
-function inPartition(call: AgentCall, partition: string | undefined): AgentCall {
-  return partition === undefined ? call : { ...call, client: call.client.inPartition(partition) }
-}
-
-function checkForm(entry: Record<string, unknown>, isOneOfSeveral: boolean): void {
-  const parsed = parseConfigEntry(entry)
-  if (parsed.ok || parsed.code !== 'bad-request') return
-  const kind = field(entry, 'kind')
-  const which = isOneOfSeveral && typeof kind === 'string' ? ` ${kind}/${entryName(entry, kind)}` : ''
-  throw new UserError(withNextStep(`Failed to decode config entry input${which}: ${parsed.text.trimEnd()}`))
-}
-
-async function writeEntry(
-  { client, context, sameAgent }: AgentCall,
-  entry: Record<string, unknown>,
-  cas: number | undefined,
-  known: KnownNames,
-): Promise<void> {
-  const kind = field(entry, 'kind') as string
-  const name = entryName(entry, kind)
-  const label = `${kind}/${name}`
-  const before = (await storedRules(client, kind, name)) ?? []
-  const answer = await doing(`writing config entry ${label}`, client.call('PUT', '/v1/config', { query: { cas }, body: entry }))
-  if (!client.parse(answer.body)) throw new UserError(`Config entry not updated: ${label}`)
-  warnOf(answer, label, context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), { sameAgent }))
-  say(context, `Config entry written: ${label}`)
-  const after = await storedRules(client, kind, name)
-  if (after !== undefined) printNotes(context, await writtenEntryNotes(label, before, after, known))
+  const command = agentCommand<CasFlags & WriteFlags>(config, 'write', 'Create or replace config entries', context, call =>
+    writeEntries(call, casOf(call.flags)),
+  )
+  withCas(command.argument('[files...]', 'files or directories of HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
 }
 
 function registerDelete(config: Command, context: CliContext): void {
@@ -169,11 +111,4 @@ function kindAndName(flags: { kind?: string; name?: string }): { kind: string; n
 
 function entryPath(kind: string, name: string) {
   return apiPath('/v1/config/:kind/:name', kind, name)
-}
-
-/** `mesh` and `proxy-defaults` have a single entry whose name may be omitted. */
-function entryName(entry: Record<string, unknown>, kind: string): string {
-  const name = field(entry, 'name')
-  if (typeof name === 'string' && name !== '') return name
-  return kind === 'proxy-defaults' ? 'global' : kind === 'mesh' ? 'mesh' : ''
 }

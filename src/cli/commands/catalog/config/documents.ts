@@ -1,33 +1,119 @@
-/** Reads config entries from several files or lists, in an order in which an agent accepts them. */
+/** Reads config entries from files and directories. It asks no agent. */
+import { readdirSync, realpathSync, statSync } from 'node:fs'
+import { join } from 'node:path'
+import { withNextStep } from '../../../../api-client/next-steps.ts'
 import { messageOf } from '../../../../lib/errors.ts'
-import { UserError } from '../../../../lib/user-error.ts'
 import { readText } from '../../../../lib/host/user-input.ts'
-import type { CliContext } from '../../../context.ts'
 import { field, parseDocument } from '../../../../lib/text/document.ts'
+import { visible } from '../../../../lib/text/escaped-text.ts'
+import { listed } from '../../../../lib/text/listed.ts'
+import { UserError } from '../../../../lib/user-error.ts'
+import { parseConfigEntry } from '../../../../mesh/config/config-entry.ts'
+import { partitionOfEntry } from '../../../../mesh/config/entry-partition.ts'
+import { nameKey } from '../../../../mesh/names/service-name.ts'
+import { writeAllLimits } from '../../../../wire/api/config.ts'
+import type { CliContext } from '../../../context.ts'
 
 type Document = Record<string, unknown>
 
-/** Kinds are written in this order, because an entry may refer to entries of earlier kinds. Kinds that are not listed come last. */
-const order = [
-  'proxy-defaults',
-  'mesh',
-  'jwt-provider',
-  'service-defaults',
-  'service-resolver',
-  'service-splitter',
-  'service-router',
-  'service-intentions',
-]
-
-export async function readEntries(files: readonly string[], context: CliContext): Promise<Document[]> {
-  const found: Document[] = []
-  for (const file of files) found.push(...documentsOf(await readText(file, context), file))
-  return found.toSorted((a, b) => rank(a) - rank(b))
+/** A config entry as its file has it. */
+export interface FileEntry {
+  document: Document
+  /** The file's name, as messages show it. */
+  file: string
 }
 
-function rank(entry: Document): number {
-  const at = order.indexOf(String(field(entry, 'kind')))
-  return at < 0 ? order.length : at
+const entryFile = /\.(?:hcl|json|ya?ml)$/i
+const documentation = /\.md$|(?:^|\/)(?:README|LICENSE|CODEOWNERS)[^/]*$/i
+
+export function isDirectory(path: string): boolean {
+  try {
+    return path !== '-' && statSync(path).isDirectory()
+  } catch {
+    // Reading the path as a file reports the error.
+    return false
+  }
+}
+
+/** Throws if a directory has no config entry, because that is more often a failed checkout or mount than the intended state. */
+export async function readEntries(paths: readonly string[], context: CliContext): Promise<FileEntry[]> {
+  const found: FileEntry[] = []
+  const seen = new Set<string>()
+  for (const path of paths) {
+    const { files, skipped } = isDirectory(path) ? filesIn(path) : { files: [path], skipped: [] }
+    if (skipped.length > 0)
+      context.stderr.write(`Note: only *.hcl, *.json, *.yaml and *.yml are read, and not: ${visible(listed(skipped))}\n`)
+    if (files.length === 0) throw new UserError(`${path} has no *.hcl, *.json, *.yaml or *.yml file; check the path`)
+    for (const file of files) {
+      // Two links to one file do not define its entries twice.
+      const real = files[0] === path ? path : realpathSync(file)
+      if (seen.has(real)) continue
+      seen.add(real)
+      for (const document of documentsOf(await readText(file, context), file))
+        found.push({ document, file: file === '-' ? 'standard input' : file })
+    }
+  }
+  return found
+}
+
+/** Lists the files of a directory and its subdirectories. It follows links, and ignores hidden names such as `.git`. */
+export function filesIn(directory: string): { files: string[]; skipped: string[] } {
+  const [files, skipped, visited]: [string[], string[], Set<string>] = [[], [], new Set()]
+  let bytes = 0
+  function visit(path: string): void {
+    const stats = statSync(path)
+    if (stats.isDirectory()) {
+      if (visited.has(realpathSync(path))) return
+      visited.add(realpathSync(path))
+      for (const name of readdirSync(path).sort()) if (!name.startsWith('.')) visit(join(path, name))
+    } else if (entryFile.test(path)) {
+      if (!stats.isFile()) throw new Error(`${path} is not a regular file; remove it`)
+      if ((bytes += stats.size) > writeAllLimits.bytes)
+        throw new Error(`with ${path}, its files exceed ${writeAllLimits.bytes / 2 ** 20} MiB; remove those that are not config entries`)
+      files.push(path)
+    } else if (!documentation.test(path)) skipped.push(path)
+  }
+  try {
+    visit(directory)
+  } catch (error) {
+    throw new UserError(`Failed to read the directory ${directory}: ${messageOf(error)}`, 1, { cause: error })
+  }
+  return { files, skipped }
+}
+
+/** Throws if the entry has a wrong key or type. The agent checks the rest. */
+export function checkForm({ document, file }: FileEntry, namesFile: boolean): void {
+  const parsed = parseConfigEntry(document)
+  if (parsed.ok || parsed.code !== 'bad-request') return
+  const label = typeof field(document, 'kind') === 'string' ? ` ${labelOf(document)}` : ''
+  const which = namesFile ? `${label} in ${file}` : ''
+  throw new UserError(withNextStep(`Failed to decode config entry input${which}: ${parsed.text.trimEnd()}`))
+}
+
+/** The entries must be of one partition. */
+export function refuseDuplicates(entries: readonly FileEntry[]): void {
+  for (const [first, second] of Map.groupBy(entries, each => nameKey(labelOf(each.document))).values())
+    if (second) throw new UserError(`${labelOf(second.document)} is defined in ${first!.file} and again in ${second.file}; remove one`)
+}
+
+/** Returns the entry's `Partition` field. That field overrides the environment, but must not contradict --partition. */
+export function partitionOfFile(entry: Document, flags: { partition?: string | undefined }): string | undefined {
+  const named = partitionOfEntry(entry)
+  if (named === undefined || !flags.partition || flags.partition === named) return named
+  throw new UserError(`the entry has Partition ${JSON.stringify(named)}, and --partition is ${flags.partition}; leave out one of them`)
+}
+
+/** Returns `KIND/NAME`. */
+export function labelOf(entry: Document): string {
+  const kind = String(field(entry, 'kind'))
+  return `${kind}/${entryName(entry, kind)}`
+}
+
+/** `mesh` and `proxy-defaults` have a single entry whose name may be omitted. */
+export function entryName(entry: Document, kind: string): string {
+  const name = field(entry, 'name')
+  if (typeof name === 'number' || (typeof name === 'string' && name !== '')) return String(name)
+  return kind === 'proxy-defaults' ? 'global' : kind === 'mesh' ? 'mesh' : ''
 }
 
 /**

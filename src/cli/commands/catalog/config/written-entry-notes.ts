@@ -19,11 +19,21 @@ interface Rule {
 
 const maxListed = 20
 
-/** Reads the rules of a stored service-intentions or exported-services entry. Returns undefined for other kinds, or if the read fails. */
-export async function storedRules(client: AgentClient, kind: string, name: string): Promise<Rule[] | undefined> {
-  if (kind !== 'service-intentions' && kind !== 'exported-services') return undefined
-  const entry = await client.json('GET', apiPath(`/v1/config/${kind}/:name`, name)).catch(() => undefined)
-  return entry && (entry.Kind === 'service-intentions' ? intentionsOf(entry) : exportsOf(entry))
+/** Reads the rules of the service-intentions and exported-services entries among these `KIND/NAME`. It omits those that it cannot read. */
+export async function storedRules(client: AgentClient, labels: readonly string[]): Promise<Map<string, Rule[]>> {
+  const found = new Map<string, Rule[]>()
+  for (const kind of ['service-intentions', 'exported-services'] as const) {
+    const names = labels.flatMap(label => (label.startsWith(`${kind}/`) ? label.slice(kind.length + 1) : []))
+    if (names.length === 0) continue
+    const reading =
+      names.length === 1 ? client.json('GET', apiPath(`/v1/config/${kind}/:name`, names[0]!)) : client.json('GET', `/v1/config/${kind}`)
+    const byKey = new Map([await reading.catch(() => [])].flat().map(entry => [nameKey(entry.Name), entry]))
+    for (const name of names) {
+      const entry = byKey.get(nameKey(name))
+      if (entry) found.set(`${kind}/${name}`, entry.Kind === 'service-intentions' ? intentionsOf(entry) : exportsOf(entry))
+    }
+  }
+  return found
 }
 
 /** Returns the notes for one write. Only new rules are checked for unknown names, so that writing the same file again repeats no note. */

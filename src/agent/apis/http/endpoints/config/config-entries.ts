@@ -44,19 +44,26 @@ async function write(call: Call) {
   const cas = uintParam(call.query, 'cas')
   const parsed = parseJson(call.body)
   if (!parsed.ok) throw badRequest(`Request decoding failed: ${parsed.error}`)
-  const decoded = parseConfigEntry(parsed.value, call.partition)
-  if (!decoded.ok)
-    throw new MeshError(decoded.code, decoded.code === 'bad-request' ? `Request decoding failed: ${decoded.text}` : decoded.text)
-  call.caller.demandAll(writePermissions(decoded.value, call.partition))
-  const entry = decoded.value
-  if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
-  const stored = asWritten(call.unfiltered.configEntry(entry.kind, configEntryName(entry)).value)
-  const normal = normaliseConfigEntry(entry, call.partition)
-  demandOperator(call, changedGuardedSetting(stored, normal))
-  const exposesOwnPortOnly = isLimitedToOwnPort(call, stored, normal)
+  const { entry, stored, exposesOwnPortOnly } = authorizedWrite(call, decodeEntry(parsed.value, call.partition))
   const warnings = warningsForWrite({ entry, stored, exposesOwnPortOnly }, warningSource(call))
   const isWritten = await call.agent.configEntries.write(entry, cas, { exposesOwnPortOnly })
   return json(isWritten, noteHeader(isWritten ? warnings : []))
+}
+
+export function decodeEntry(input: unknown, partition: string): ConfigEntry {
+  const decoded = parseConfigEntry(input, partition)
+  if (decoded.ok) return decoded.value
+  throw new MeshError(decoded.code, decoded.code === 'bad-request' ? `Request decoding failed: ${decoded.text}` : decoded.text)
+}
+
+/** Throws unless the token may write the entry. */
+export function authorizedWrite(call: Call, entry: ConfigEntry) {
+  call.caller.demandAll(writePermissions(entry, call.partition))
+  if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
+  const normal = normaliseConfigEntry(entry, call.partition)
+  const stored = asWritten(call.unfiltered.configEntry(entry.kind, configEntryName(normal)).value)
+  demandOperator(call, changedGuardedSetting(stored, normal))
+  return { entry, stored, exposesOwnPortOnly: isLimitedToOwnPort(call, stored, normal) }
 }
 
 /** Requires `mesh:write` if the write changes a `setting` that affects other services. */

@@ -64,8 +64,13 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
     ...(source.reports?.hasEnvoys ? overrideNotes(entry) : []),
     ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name))),
     ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
-    ...(isInBatch ? [] : routingNotes(normal, source)),
+    ...(isInBatch && entry.kind !== 'sameness-group' ? [] : routingNotes(normal, source)),
   ]
+}
+
+/** Returns the warnings that `isInBatch` skips. Call it once all entries are stored. */
+export function warningsAfterBatch(entry: ConfigEntry, source: Source): AdviceText[] {
+  return [...relatedNotes(entry, source), ...routingNotes(entry, source)]
 }
 
 /** The tables for the warnings of an API call, in which a warning names only services that the caller may read. */

@@ -1,0 +1,114 @@
+/** PUT /v1/isthmus/config: writes several config entries of one partition as a whole. */
+import { MeshError, messageOf } from '../../../../../lib/errors.ts'
+import { type AdviceText, commandsIn, plainText } from '../../../../../lib/text/advice.ts'
+import { mapInSlices } from '../../../../../lib/time/slices.ts'
+import { mayReadEntry } from '../../../../../mesh/acl/entry-permissions.ts'
+import type { ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
+import { partitionOfEntry } from '../../../../../mesh/config/entry-partition.ts'
+import { normaliseConfigEntry } from '../../../../../mesh/validation/config-entry-check.ts'
+import { entryKey } from '../../../../../mesh/validation/entry-set.ts'
+import { type EntryResult, writeAllLimits, WriteAllRequest, type WriteAllResult } from '../../../../../wire/api/config.ts'
+import { changeLines } from '../../../../../wire/views/audit.ts'
+import { encodeConfigEntry } from '../../../../../wire/views/config-entry-json.ts'
+import { currentActor } from '../../../../lib/actor.ts'
+import { reportAccess } from '../../../../operations/access/report.ts'
+import { viewerOf } from '../../../../operations/access/sharing-source.ts'
+import { redacted } from '../../../../state/audit/redact.ts'
+import { writeOf } from '../../../../state/catalog/entries/changed-tables.ts'
+import { forEntry } from '../../../../state/catalog/entries/entry-checks.ts'
+import type { StoredChange } from '../../../../state/catalog/entries/write-steps.ts'
+import { blockedWith } from '../../cluster-step.ts'
+import { badRequest } from '../../errors.ts'
+import { handlerDemands } from '../../needs.ts'
+import { twoPartitions } from '../../partition-members.ts'
+import { json } from '../../reply.ts'
+import { decodeBody } from '../../request.ts'
+import { type Call, type Route, route } from '../../route.ts'
+import { authorizedWrite, decodeEntry } from './config-entries.ts'
+import { warningsAfterBatch, warningsForWrite, warningSource } from './write-warnings.ts'
+
+async function writeAll(call: Call) {
+  const { entries } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
+  if (entries.length > writeAllLimits.entries)
+    throw badRequest(`the request has ${entries.length} config entries; write at most ${writeAllLimits.entries} at a time`)
+  const source = warningSource(call)
+  const writes = await mapInSlices(entries, input => {
+    const named = partitionOfEntry(input)
+    if (named !== undefined && named !== call.partition) throw twoPartitions(call.partition, named)
+    const entry = decodeEntry(input, call.partition)
+    const name = writeOf(normaliseConfigEntry(entry, call.partition))
+    const write = forEntry(name, () => authorizedWrite(call, entry))
+    return { ...write, name, warnings: warningsForWrite({ ...write, isInBatch: entries.length > 1 }, source) }
+  })
+  const { changes, steps } = await written(call.agent.configEntries.writeAll(writes))
+
+  const changed = netChanges(changes)
+  const warnings = currentActor()?.keptClosed?.splice(0) ?? []
+  const advice: AdviceText[] = [...warnings]
+  const results = await mapInSlices(writes, ({ name, warnings: own }) => {
+    const change = changed.get(entryKey(name))
+    changed.delete(entryKey(name))
+    const all = [...own, ...(change?.entry ? warningsAfterBatch(change.entry, source) : [])]
+    advice.push(...all)
+    return { ...resultOf(change ?? { ...name, before: undefined, entry: undefined }), Warnings: [...new Set(all.map(plainText))] }
+  })
+  const others = [...changed.values()].filter(({ kind, name }) => mayReadEntry(viewerOf(call), kind, name))
+  return json({
+    Partition: call.partition,
+    Entries: [...results, ...others.map(resultOf)],
+    Steps: steps,
+    Warnings: warnings.map(plainText),
+    Access: await reportAccess(call),
+    Commands: commandsIn(...advice),
+  } satisfies WriteAllResult)
+}
+
+/** Adds to the error of a change that has failed between its steps that a part of it is stored. */
+async function written<T>(writing: Promise<T | undefined>): Promise<T> {
+  try {
+    const outcome = await writing
+    if (outcome === undefined) throw new MeshError('conflict', 'another writer has changed one of the entries; repeat the command')
+    return outcome
+  } catch (error) {
+    const count = currentActor()?.changes?.length ?? 0
+    if (error instanceof MeshError && count > 0)
+      error.message = `${count} entries were changed before this error, and repeating the command completes the change: ${messageOf(error)}`
+    throw error
+  }
+}
+
+/** Merges the changes of an entry that was written in more than one step. */
+function netChanges(changes: readonly StoredChange[]): Map<string, StoredChange> {
+  return new Map([...Map.groupBy(changes, entryKey)].map(([key, all]) => [key, { ...all.at(-1)!, before: all[0]!.before }]))
+}
+
+function resultOf({ kind, name, before, entry }: StoredChange): EntryResult {
+  if (!before && !entry) return { Kind: kind, Name: name, Action: 'none', Diff: [], Warnings: [] }
+  const Action = before ? (entry ? 'update' : 'delete') : 'create'
+  return { Kind: kind, Name: name, Action, Diff: changeLines({ Before: shown(before), After: shown(entry) }), Warnings: [] }
+}
+
+/** A diff often ends in the log of a CI job, so it hides the same secrets as the audit log. */
+function shown(entry: ConfigEntry | undefined): unknown {
+  if (!entry) return undefined
+  const {
+    Kind: _kind,
+    Name: _name,
+    CreateIndex: _created,
+    ModifyIndex: _modified,
+    ...fields
+  }: Record<string, unknown> = encodeConfigEntry(entry)
+  return redacted(fields)
+}
+
+export const writeAllRoutes: Route[] = [
+  route('PUT', '/v1/isthmus/config', {
+    scope: 'partition',
+    needs: handlerDemands('what writing each entry needs'),
+    body: WriteAllRequest,
+    bodyLimit: writeAllLimits.bytes,
+    what: 'writes several config entries as a whole',
+    isBlocked: blockedWith('/v1/config'),
+    handler: writeAll,
+  }),
+]

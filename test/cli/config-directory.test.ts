@@ -1,0 +1,139 @@
+// `config write` applies a directory of config entries as a whole.
+import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { dirname, join } from 'node:path'
+import { json } from 'node:stream/consumers'
+import t, { type Test } from 'tap'
+import { configEntryName } from '../../src/mesh/validation/config-entry-check.ts'
+import { type AgentPartsOptions, agentWithHttp } from '../support/scenes/agent-parts.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
+import { against } from './harness.ts'
+
+/** Creates a directory with a file for each entry, or with the named files. */
+function directory(...contents: (object | [name: string, text: string])[]): string {
+  const root = temporaryDirectory('entries')
+  for (const [at, content] of contents.entries()) {
+    const [name, text] = Array.isArray(content) ? (content as [string, string]) : [`${at}.json`, JSON.stringify(content)]
+    mkdirSync(dirname(join(root, name)), { recursive: true })
+    writeFileSync(join(root, name), text)
+  }
+  return root
+}
+
+async function scene(t: Test, options: AgentPartsOptions = {}) {
+  const agent = await agentWithHttp({ grpc: false, defaultAction: 'deny', ...options })
+  t.teardown(() => agent.close())
+  const run = against(agent.url)
+  const entries = () => agent.parts.tables.configEntries().value
+  return {
+    agent,
+    run,
+    entries,
+    labels: () => entries().map(each => `${each.kind}/${configEntryName(each)}`),
+    write: (path: string, ...flags: string[]) => run(['config', 'write', ...flags, path]),
+  }
+}
+
+const defaults = (Name: string, Protocol = 'http', more = {}) => ({ Kind: 'service-defaults', Name, Protocol, ...more })
+const router = (Name: string, Service: string) => ({
+  Kind: 'service-router',
+  Name,
+  Routes: [{ Match: { HTTP: { PathPrefix: '/a' } }, Destination: { Service } }],
+})
+const intentions = (Name: string, ...Sources: object[]) => ({ Kind: 'service-intentions', Name, Sources })
+const allow = (Name: string, more = {}) => ({ Name, Action: 'allow', ...more })
+const group = { Kind: 'sameness-group', Name: 'shop', IncludeLocal: true, Members: [{ Peer: 'north' }] }
+
+void t.test('entries are validated as their final state, and only the changed ones are written, in one transaction', async t => {
+  const { write, entries } = await scene(t)
+  const others = [router('web', 'api'), intentions('api', allow('web', { SamenessGroup: 'shop' })), group]
+  t.match(await write(directory(...others, defaults('api'), defaults('web'))), { code: 0 })
+  t.equal(new Set(entries().map(each => each.modifyIndex)).size, 1, 'all entries have one revision')
+  const linked = directory(...others, defaults('api', 'grpc'), defaults('web', 'grpc'))
+  t.equal(
+    (await write(linked)).stdout,
+    'Config entry written: service-defaults/api\nConfig entry written: service-defaults/web\nConfig entries unchanged: 3\n',
+    'two linked protocols change together',
+  )
+  const stored = entries()
+  t.equal((await write(linked)).stdout, 'Config entries unchanged: 5\n')
+  const invalid = await write(directory(defaults('other'), defaults('api', 'tcp')))
+  t.match(invalid, { code: 1, stdout: '', stderr: /service-defaults\/api: .*inconsistent protocols/ })
+  t.strictSame(entries(), stored, 'neither an unchanged nor an invalid directory writes anything')
+})
+
+void t.test('a directory is read with its subdirectories and links, without hidden and foreign files', async t => {
+  const { write, labels } = await scene(t)
+  const root = directory(
+    ['README.md', '# Mesh'],
+    ['.git/config.json', 'no entry'],
+    ['api.hcl.orig', 'no entry'],
+    ['team/api.HCL', '\uFEFFKind = "service-defaults"\r\nName = "api"\r\n'],
+  )
+  symlinkSync(directory(['web.yaml', 'Kind: service-defaults\nName: web\n']), join(root, 'common'))
+  symlinkSync(root, join(root, 'team', 'loop'))
+  symlinkSync(join(root, 'team', 'api.HCL'), join(root, 'again.hcl'))
+  t.match(await write(root), { code: 0, stderr: /^Note: only .* are read, and not: \S+api\.hcl\.orig\n$/ })
+  t.strictSame(labels(), ['service-defaults/api', 'service-defaults/web'])
+
+  symlinkSync(join(root, 'missing'), join(root, 'broken'))
+  const refusals: [string, RegExp][] = [
+    [root, /^Failed to read the directory .*broken/],
+    [directory(['README.md', '']), /has no \*\.hcl/],
+    [directory(defaults('db'), ['empty.hcl', '']), /empty\.hcl/],
+    [directory(defaults('db'), ['package.json', '{"name": "mesh"}']), /in \S+package\.json: .*Kind/],
+    [directory(defaults('db'), defaults('DB')), /service-defaults\/DB is defined in \S+0\.json and again in \S+1\.json/],
+    [directory(['dump.json', ' '.repeat(17 * 2 ** 20)]), /with \S+dump\.json, its files exceed 16 MiB/],
+  ]
+  for (const [path, stderr] of refusals) t.match(await write(path), { code: 1, stdout: '', stderr })
+  t.equal(labels().length, 2, 'no refused directory has written an entry')
+})
+
+void t.test('an outdated copy that would open access refuses the whole directory', async t => {
+  const { write, run, labels } = await scene(t)
+  await write(directory(intentions('api', allow('web'))))
+  const copy = (await run(['config', 'read', '--kind', 'service-intentions', '--name', 'api'])).stdout
+  await write(directory(intentions('api', allow('other'))))
+  t.match(await write(directory(defaults('db'), ['copy.json', copy])), { code: 1, stderr: 'has changed since this copy was read' })
+  t.strictSame(labels(), ['service-intentions/api'])
+})
+
+void t.test('a directory reopens no revoked call, and its other changes apply', async t => {
+  const { write, run, agent } = await scene(t)
+  const shared = [
+    { Kind: 'exported-services', Name: 'default', Services: [{ Name: 'api', Consumers: [{ SamenessGroup: 'shop' }] }] },
+    intentions('api', allow('web', { SamenessGroup: 'shop' }), allow('job', { Peer: 'north' })),
+    group,
+  ]
+  await write(directory(...shared))
+  t.match(await run(['unshare', 'api', '--peer', 'north']), { code: 0 })
+  const root = directory(...shared, defaults('db'))
+  t.match(await write(root), { code: 0, stdout: 'written: service-defaults/db', stderr: /web@north was revoked, and stays closed/ })
+  const { sources } = agent.parts.tables.configEntry('service-intentions', 'api').value!
+  t.strictSame(
+    sources.filter(each => each.peer === 'north' && each.action !== 'deny'),
+    [],
+  )
+  t.match(await write(root), { stdout: /^Config entries unchanged: 4\n$/, stderr: 'stays closed' }, 'the next run writes nothing')
+})
+
+void t.test('an agent without the endpoint gets the entries one by one, each after those that it needs', async t => {
+  const written: string[] = []
+  const consul = createServer((request, response) => {
+    if (request.url !== '/v1/config') return void response.writeHead(404).end('Invalid URL path: not a recognized HTTP API endpoint')
+    void json(request).then(body => {
+      const { Kind } = body as { Kind: string }
+      if (Kind === 'service-router' && written.length === 0) return response.writeHead(500).end('uses a protocol "tcp"')
+      written.push(Kind)
+      return response.end('true')
+    })
+  })
+  await new Promise<void>(resolve => consul.listen(0, '127.0.0.1', resolve))
+  t.teardown(() => void consul.close())
+  const run = against(`http://127.0.0.1:${(consul.address() as AddressInfo).port}`)
+  t.match(await run(['config', 'write', directory(router('web', 'web'))]), { code: 1, stderr: 'uses a protocol "tcp"' })
+  const root = directory(router('web', 'web'), defaults('web'))
+  t.match(await run(['config', 'write', root]), { code: 0, stderr: 'they are written one by one' })
+  t.strictSame(written, ['service-defaults', 'service-router'])
+})

@@ -63,6 +63,38 @@ void t.test('entries are validated as their final state, and only the changed on
   t.strictSame(entries(), stored, 'neither an unchanged nor an invalid directory writes anything')
 })
 
+void t.test('--dry-run shows the differences and the access, and --exit-code reports them', async t => {
+  const { write, entries } = await scene(t)
+  const present = directory(defaults('api'), intentions('api', allow('web')))
+  await write(present)
+  const stored = entries()
+  const imports = { Kind: 'imported-services', Name: 'north', Services: [{ Name: 'db', Callers: ['api'] }] }
+  const next = directory(defaults('api', 'grpc'), intentions('api', allow('job')), imports)
+  const { code, stdout } = await write(next, '--dry-run')
+  t.equal(code, 0)
+  t.match(stdout, 'Would update service-defaults/api\n  - Protocol: "http"\n  + Protocol: "grpc"\n')
+  t.match(stdout, /^Would be allowed: job may call api/m)
+  t.match(stdout, /^Would be refused: web has lost/m)
+  t.match(stdout, /^Would be refused: .* may no longer call db@north/m)
+  t.equal((await write(next, '--exit-code')).code, 2, 'a difference')
+  t.equal((await write(present, '--exit-code')).code, 0, 'no difference')
+  t.equal((await write(directory(router('db', 'db')), '--exit-code')).code, 1, 'an invalid entry')
+  t.strictSame(entries(), stored, 'nothing is written')
+})
+
+void t.test('all partitions are validated before the first is written', async t => {
+  const { write, run, labels } = await scene(t)
+  await run(['partition', 'create', '--name', 'team'])
+  t.match(await write(directory(defaults('api'), { ...router('db', 'db'), Partition: 'team' })), { code: 1, stderr: 'protocol "tcp"' })
+  t.strictSame(labels(), [])
+  const valid = directory(
+    router('api', 'api'),
+    defaults('api', 'tcp', { Partition: 'team' }),
+    defaults('api', 'http', { Partition: 'default' }),
+  )
+  t.match(await write(valid), { code: 0 }, 'an entry without Partition is written together with those that name its partition')
+})
+
 void t.test('a directory is read with its subdirectories and links, without hidden and foreign files', async t => {
   const { write, labels } = await scene(t)
   const root = directory(
@@ -134,6 +166,7 @@ void t.test('an agent without the endpoint gets the entries one by one, each aft
   const run = against(`http://127.0.0.1:${(consul.address() as AddressInfo).port}`)
   t.match(await run(['config', 'write', directory(router('web', 'web'))]), { code: 1, stderr: 'uses a protocol "tcp"' })
   const root = directory(router('web', 'web'), defaults('web'))
+  t.match(await run(['config', 'write', '--dry-run', root]), { code: 1, stderr: 'does not support --dry-run' })
   t.match(await run(['config', 'write', root]), { code: 0, stderr: 'they are written one by one' })
   t.strictSame(written, ['service-defaults', 'service-router'])
 })

@@ -16,6 +16,7 @@ export const writeAllLimits = { entries: 10_000, bytes: 16 * 1024 * 1024 } as co
 
 export const WriteAllRequest = z.object({
   entries: z.array(z.record(z.string(), z.unknown())).default([]),
+  dryRun: z.boolean().default(false),
 })
 
 export interface EntryResult {

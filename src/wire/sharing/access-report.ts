@@ -69,15 +69,15 @@ export function readAccessHeader(text: string): AccessReport | undefined {
 }
 
 /** Formats the report for a person. Returns no lines if no proxy is affected and no access is open. */
-export function reportLines(report: AccessReport, openLabel = 'Still open'): Advice[] {
+export function reportLines(report: AccessReport, openLabel = 'Still open', when = 'Now'): Advice[] {
   const { Confirmed, Unconfirmed, Open, Refused, Allowed, Notes, Omitted } = report
   const lines = (label: string, items: AccessReport['Open'] = []) =>
     items.map(({ Text, ...item }) => ({ ...item, Advice: `${label}: ${Text} ${item.Advice}`.trim() }))
   return [
     ...(Confirmed > 0 ? [{ Advice: `Confirmed by ${Confirmed} ${Confirmed === 1 ? 'proxy' : 'proxies'}.` }] : []),
     ...lines('Not confirmed', Unconfirmed),
-    ...lines('Now allowed', Allowed),
-    ...lines('Now refused', Refused),
+    ...lines(`${when} allowed`, Allowed),
+    ...lines(`${when} refused`, Refused),
     ...lines(openLabel, Open),
     ...lines('Warning', Notes),
     ...(Omitted > 0

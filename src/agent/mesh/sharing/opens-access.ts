@@ -11,7 +11,7 @@ import { namesByConsumer } from '../../../mesh/routing/exported.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
 import { type EntryName, type EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
-import { changedTables, writeOf } from '../../state/catalog/entries/changed-tables.ts'
+import { changedTables, type EntryTables, writeOf } from '../../state/catalog/entries/changed-tables.ts'
 import { accessDeciding, effectsOfRestore } from './effects.ts'
 import type { SharingSource } from './sharing-view.ts'
 
@@ -73,11 +73,16 @@ async function opensEdge(versions: Versions, { tables, datacenter, defaultAction
   return changed.some(({ before, after }) => openness[after.verdict] > openness[before.verdict])
 }
 
-async function allowsCalls(versions: Versions, changed: readonly EntryName[], source: Source): Promise<boolean> {
-  const { tables, defaultAction } = source
+/** Returns the names whose callers the changed entries can affect, or undefined for all names. */
+export function namesConcerned(versions: Versions, changed: readonly EntryName[], tables: EntryTables): string[] | undefined {
   const affected = affectedNames(...versions, changed)
   const routes = changedTables(tables, [...versions[1].entries()].map(writeOf))
-  const names = affected && [...affected].flatMap(each => namesLeadingTo(routes, each).value)
+  return affected && [...affected].flatMap(each => namesLeadingTo(routes, each).value)
+}
+
+async function allowsCalls(versions: Versions, changed: readonly EntryName[], source: Source): Promise<boolean> {
+  const { tables, defaultAction } = source
+  const names = namesConcerned(versions, changed, tables)
   // Allowing a partner counts even if `unshare` has removed its export, so intentions are compared as if they were exported.
   const rows = changed.flatMap(({ kind, name }) => {
     const sources = kind === 'service-intentions' ? versions.flatMap(each => each.get(kind, name)?.sources ?? []) : []

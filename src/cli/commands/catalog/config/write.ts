@@ -1,11 +1,12 @@
 /** `isthmus config write`: writes the entries of each partition as a whole. A single file, and an agent of Consul, get Consul's API. */
 import { warnOf } from '../../../../api-client/client.ts'
 import { doing, responseOf } from '../../../../api-client/errors.ts'
-import { withCommands } from '../../../../lib/text/advice.ts'
+import { adviceOf, withCommands } from '../../../../lib/text/advice.ts'
 import { readCommandsHeader } from '../../../../lib/text/commands-header.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../../lib/user-error.ts'
-import { writeAllLimits, type WriteAllResult } from '../../../../wire/api/config.ts'
+import { type EntryResult, writeAllLimits, type WriteAllResult } from '../../../../wire/api/config.ts'
+import { reportLines } from '../../../../wire/sharing/access-report.ts'
 import { printAccess, printWarnings } from '../../../access-report.ts'
 import { type AgentCall, say } from '../../../command.ts'
 import { warnOfDetached } from '../../../detached-proxies.ts'
@@ -16,6 +17,8 @@ import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
 
 export interface WriteFlags {
   partition?: string
+  dryRun?: boolean
+  exitCode?: boolean
 }
 
 type WriteCall = AgentCall<WriteFlags>
@@ -30,14 +33,19 @@ interface Batch {
 const timeoutMs = 10 * 60_000
 
 export async function writeEntries(call: WriteCall, cas: number | undefined): Promise<void> {
-  const { args, context } = call
+  const { args, context, flags } = call
   if (args.length === 0) throw new UserError('Must provide exactly one positional argument to specify the config entry to write')
   const entries = await readEntries(args, context)
-  const isSingle = entries.length === 1 && !args.some(isDirectory)
+  const isDryRun = flags.dryRun || flags.exitCode
+  if (cas !== undefined && isDryRun) throw new UserError('-cas does not work with --dry-run or --exit-code; leave it out')
+  const isSingle = entries.length === 1 && !args.some(isDirectory) && !isDryRun
   if (entries.length === 0) return void context.stderr.write('The input has no config entry: nothing was written\n')
   if (cas !== undefined && !isSingle) throw new UserError('-cas works for one config entry at a time')
   for (const entry of entries) checkForm(entry, !isSingle)
   const batches = await batchesOf(entries, call)
+  if (isDryRun) return preview(batches, flags)
+  // Each partition has its own transaction, so all are validated before the first is written.
+  if (batches.length > 1) for (const batch of batches) await request(batch, true)
   for (const batch of batches) await withRuleNotes(batch, () => (isSingle ? writeSingly(batch, cas) : writeBatch(batch)))
 }
 
@@ -48,7 +56,10 @@ export function inPartition<Call extends AgentCall>(call: Call, partition: strin
 async function batchesOf(entries: readonly FileEntry[], call: WriteCall): Promise<Batch[]> {
   const named = entries.map(each => partitionOfFile(each.document, call.flags))
   // Only the agent knows the partition of a token, which may be one that other entries name.
-  const own = named.includes(undefined) && named.some(Boolean) ? (await request({ call, entries: [] }))?.Partition : undefined
+  const own =
+    named.includes(undefined) && named.some(Boolean)
+      ? (await request({ call: { ...call, flags: {} }, entries: [] }, true))?.Partition
+      : undefined
   return [...Map.groupBy(entries, (_, at) => named[at] ?? own)].map(([partition, some]) => {
     refuseDuplicates(some)
     return { call: inPartition(call, partition), entries: some }
@@ -56,8 +67,8 @@ async function batchesOf(entries: readonly FileEntry[], call: WriteCall): Promis
 }
 
 /** Returns undefined if the agent lacks the endpoint. */
-async function request({ call, entries }: Batch): Promise<WriteAllResult | undefined> {
-  const body = { Entries: entries.map(each => each.document) }
+async function request({ call, entries }: Batch, DryRun: boolean): Promise<WriteAllResult | undefined> {
+  const body = { Entries: entries.map(each => each.document), DryRun }
   if (Buffer.byteLength(JSON.stringify(body)) > writeAllLimits.bytes)
     throw new UserError(`The config entries exceed ${writeAllLimits.bytes / 2 ** 20} MiB; write them in several commands`)
   try {
@@ -69,31 +80,59 @@ async function request({ call, entries }: Batch): Promise<WriteAllResult | undef
   }
 }
 
-/** Returns the labels of the changed entries. */
-async function writeBatch(batch: Batch): Promise<string[]> {
-  const result = await request(batch)
-  if (result) return printResult(batch.call, result)
-  printNotes(batch.call.context, ['this agent cannot write several entries as a whole, so they are written one by one'])
-  return writeSingly(batch, undefined)
+async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Promise<void> {
+  let isDifferent = false
+  for (const batch of batches) {
+    const { call } = batch
+    const result = await request(batch, true)
+    if (!result) throw lacksFlag(call, '--dry-run')
+    if (batches.length > 1) say(call.context, `Partition ${result.Partition}:`)
+    const changed = changedIn(result)
+    for (const { Kind, Name, Action, Diff } of changed)
+      say(call.context, [`Would ${Action} ${Kind}/${Name}`, ...Diff.map(line => `  ${line}`)].map(line => visible(line)).join('\n'))
+    for (const line of result.Access ? reportLines(result.Access, undefined, 'Would be') : [])
+      say(call.context, withFlags(adviceOf(line), call))
+    printResultWarnings(call, result)
+    const steps = result.Steps > 1 ? `, in ${result.Steps} steps` : ''
+    say(call.context, `Dry run: ${changed.length} of ${result.Entries.length} entries would change${steps}.`)
+    isDifferent ||= changed.length > 0
+  }
+  if (exitCode && isDifferent) throw new UserError('', 2)
 }
 
-function printResult(call: WriteCall, result: WriteAllResult): string[] {
-  const { context } = call
-  const { Entries, Steps, Access, Commands } = result
-  const changed: string[] = []
-  for (const { Kind, Name, Action, Warnings } of Entries) {
-    const label = `${Kind}/${Name}`
-    for (const text of Warnings) context.stderr.write(`${visible(label)}: ${withFlags(withCommands(visible(text), Commands), call)}\n`)
-    if (Action === 'none') continue
-    changed.push(label)
-    say(context, `Config entry ${Action === 'delete' ? 'deleted' : 'written'}: ${visible(label)}`)
+function lacksFlag({ client }: WriteCall, flag: string): UserError {
+  return new UserError(
+    `${client.address} does not support ${flag}, which needs isthmus after 0.5.0 on that agent and its servers; upgrade them`,
+  )
+}
+
+/** Returns the labels of the changed entries. */
+async function writeBatch(batch: Batch): Promise<string[]> {
+  const { call } = batch
+  const result = await request(batch, false)
+  if (!result) {
+    printNotes(call.context, ['this agent cannot write several entries as a whole, so they are written one by one'])
+    return writeSingly(batch, undefined)
   }
-  const unchanged = Entries.length - changed.length
-  if (unchanged > 0) say(context, `Config entries unchanged: ${unchanged}`)
-  if (Steps > 1) printNotes(context, [`the change exceeds one transaction, and was written in ${Steps} steps`])
-  printWarnings(call, result.Warnings, Commands)
-  if (Access) printAccess(call, [Access])
-  return changed
+  const changed = changedIn(result)
+  for (const { Kind, Name, Action } of changed)
+    say(call.context, visible(`Config entry ${Action === 'delete' ? 'deleted' : 'written'}: ${Kind}/${Name}`))
+  const unchanged = result.Entries.length - changed.length
+  if (unchanged > 0) say(call.context, `Config entries unchanged: ${unchanged}`)
+  if (result.Steps > 1) printNotes(call.context, [`the change exceeds one transaction, and was written in ${result.Steps} steps`])
+  printResultWarnings(call, result)
+  if (result.Access) printAccess(call, [result.Access])
+  return changed.map(({ Kind, Name }) => `${Kind}/${Name}`)
+}
+
+function changedIn({ Entries }: WriteAllResult): EntryResult[] {
+  return Entries.filter(each => each.Action !== 'none')
+}
+
+function printResultWarnings(call: WriteCall, { Entries, Warnings, Commands }: WriteAllResult): void {
+  for (const { Kind, Name, Warnings: own } of Entries)
+    for (const text of own) call.context.stderr.write(`${withFlags(withCommands(visible(`${Kind}/${Name}: ${text}`), Commands), call)}\n`)
+  printWarnings(call, Warnings, Commands)
 }
 
 /** An entry may depend on a later one, so a refused entry is tried again as long as others succeed. Returns the labels of the entries. */

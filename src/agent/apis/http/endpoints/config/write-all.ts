@@ -11,6 +11,7 @@ import { type EntryResult, writeAllLimits, WriteAllRequest, type WriteAllResult 
 import { changeLines } from '../../../../../wire/views/audit.ts'
 import { encodeConfigEntry } from '../../../../../wire/views/config-entry-json.ts'
 import { currentActor } from '../../../../lib/actor.ts'
+import { previewAccess } from '../../../../operations/access/preview.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
 import { viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { redacted } from '../../../../state/audit/redact.ts'
@@ -28,7 +29,7 @@ import { authorizedWrite, decodeEntry } from './config-entries.ts'
 import { warningsAfterBatch, warningsForWrite, warningSource } from './write-warnings.ts'
 
 async function writeAll(call: Call) {
-  const { entries } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
+  const { entries, dryRun } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
   if (entries.length > writeAllLimits.entries)
     throw badRequest(`the request has ${entries.length} config entries; write at most ${writeAllLimits.entries} at a time`)
   const source = warningSource(call)
@@ -40,15 +41,16 @@ async function writeAll(call: Call) {
     const write = forEntry(name, () => authorizedWrite(call, entry))
     return { ...write, name, warnings: warningsForWrite({ ...write, isInBatch: entries.length > 1 }, source) }
   })
-  const { changes, steps } = await written(call.agent.configEntries.writeAll(writes))
+  const { changes, steps } = await written(call.agent.configEntries.writeAll(writes, [], { isDryRun: dryRun }))
 
   const changed = netChanges(changes)
   const warnings = currentActor()?.keptClosed?.splice(0) ?? []
   const advice: AdviceText[] = [...warnings]
+  const laterWarnings = warningsAfterBatch(source)
   const results = await mapInSlices(writes, ({ name, warnings: own }) => {
     const change = changed.get(entryKey(name))
     changed.delete(entryKey(name))
-    const all = [...own, ...(change?.entry ? warningsAfterBatch(change.entry, source) : [])]
+    const all = [...own, ...(change?.entry && !dryRun ? laterWarnings(change.entry) : [])]
     advice.push(...all)
     return { ...resultOf(change ?? { ...name, before: undefined, entry: undefined }), Warnings: [...new Set(all.map(plainText))] }
   })
@@ -58,7 +60,7 @@ async function writeAll(call: Call) {
     Entries: [...results, ...others.map(resultOf)],
     Steps: steps,
     Warnings: warnings.map(plainText),
-    Access: await reportAccess(call),
+    Access: await (dryRun ? previewAccess(call, changes) : reportAccess(call)),
     Commands: commandsIn(...advice),
   } satisfies WriteAllResult)
 }
@@ -107,7 +109,7 @@ export const writeAllRoutes: Route[] = [
     needs: handlerDemands('what writing each entry needs'),
     body: WriteAllRequest,
     bodyLimit: writeAllLimits.bytes,
-    what: 'writes several config entries as a whole',
+    what: 'writes several config entries as a whole, or previews that',
     isBlocked: blockedWith('/v1/config'),
     handler: writeAll,
   }),

@@ -1,7 +1,7 @@
 /** The warnings for a write of a config entry. The API, `whatif` and the Kubernetes controller all get them here, so add a new group to `warningsForWrite`. */
 import type { AdviceText } from '../../../../../lib/text/advice.ts'
 import { namePortAdvice } from '../../../../../mesh/catalog/kubernetes.ts'
-import type { ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
+import type { ConfigEntry, ConfigEntryKind } from '../../../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../../mesh/validation/config-entry-check.ts'
 import { datacenterNotes, defaultGroupNotes, entryNotes, overrideNotes, sharedCaNotes } from '../../../../../mesh/validation/entry-notes.ts'
 import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../../../mesh/validation/restrictions.ts'
@@ -68,9 +68,21 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
   ]
 }
 
-/** Returns the warnings that `isInBatch` skips. Call it once all entries are stored. */
-export function warningsAfterBatch(entry: ConfigEntry, source: Source): AdviceText[] {
-  return [...relatedNotes(entry, source), ...routingNotes(entry, source)]
+/** Returns a function for the warnings that `isInBatch` skips. Call it once all entries are stored. */
+export function warningsAfterBatch(given: Source): (entry: ConfigEntry) => AdviceText[] {
+  const { visible } = given
+  // Listing the entries again for each of them would take quadratic time.
+  const lists = new Map<ConfigEntryKind | undefined, unknown>()
+  const configEntries = (kind?: ConfigEntryKind) => lists.getOrInsertComputed(kind, () => visible.configEntries(kind))
+  const source: Source = {
+    ...given,
+    visible: {
+      configEntries: configEntries as typeof visible.configEntries,
+      configEntry: (kind, name) => visible.configEntry(kind, name),
+      connectInstances: visible.connectInstances.bind(visible),
+    },
+  }
+  return entry => [...relatedNotes(entry, source), ...routingNotes(entry, source)]
 }
 
 /** The tables for the warnings of an API call, in which a warning names only services that the caller may read. */

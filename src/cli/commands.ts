@@ -134,7 +134,7 @@ export const commands: readonly CommandGroup[] = [
   },
   {
     names: ['whatif'],
-    listed: ['whatif [options] [file]', 'Show which calls would get a different result if config entries were written or deleted'],
+    listed: ['whatif [options] [files...]', 'Show which calls would get a different result if config entries were written or deleted'],
     load: async () => (await import('./commands/diagnostics/whatif.ts')).registerWhatif,
   },
   { names: ['evict'], load: async () => (await import('./commands/cluster/evict.ts')).registerEvict },
@@ -155,7 +155,7 @@ export const commands: readonly CommandGroup[] = [
   { names: ['login', 'logout'], load: async () => (await import('./commands/access/login.ts')).registerLogin },
   {
     names: ['validate'],
-    listed: ['validate [options] [files...]', "Check an agent's configuration"],
+    listed: ['validate [options] [files...]', "Check an agent's configuration, or config entries"],
     load: async () => (await import('./commands/cluster/agent/validate.ts')).registerValidate,
   },
   { names: ['preflight'], load: async () => (await import('./commands/kubernetes/preflight.ts')).registerPreflight },

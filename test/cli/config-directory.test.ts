@@ -1,5 +1,5 @@
 // `config write` applies a directory of config entries as a whole.
-import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { dirname, join } from 'node:path'
@@ -8,7 +8,7 @@ import t, { type Test } from 'tap'
 import { configEntryName } from '../../src/mesh/validation/config-entry-check.ts'
 import { type AgentPartsOptions, agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
-import { against } from './harness.ts'
+import { against, isthmus } from './harness.ts'
 
 /** Creates a directory with a file for each entry, or with the named files. */
 function directory(...contents: (object | [name: string, text: string])[]): string {
@@ -148,6 +148,44 @@ void t.test('a directory reopens no revoked call, and its other changes apply', 
     [],
   )
   t.match(await write(root), { stdout: /^Config entries unchanged: 4\n$/, stderr: 'stays closed' }, 'the next run writes nothing')
+})
+
+void t.test('config list saves a directory that changes nothing here, and creates the same entries elsewhere', async t => {
+  const [source, target] = [await scene(t), await scene(t)]
+  const edge = [
+    { Kind: 'api-gateway', Name: 'edge', Listeners: [{ Name: 'http', Port: 8080, Protocol: 'http' }] },
+    { Kind: 'http-route', Name: 'site', Parents: [{ Name: 'edge' }], Rules: [{ Services: [{ Name: 'api' }] }] },
+    {
+      Kind: 'ingress-gateway',
+      Name: 'in',
+      Defaults: { MaxConnections: 5 },
+      Listeners: [{ Port: 8081, Protocol: 'http', Services: [{ Name: 'api' }] }],
+    },
+  ]
+  const common = [{ Kind: 'mesh' }, { Kind: 'proxy-defaults', Name: 'global' }, group, intentions('*', allow('web'))]
+  await source.write(directory(defaults('api'), { Kind: 'service-defaults', Name: 'db' }, router('api', 'api'), ...common, ...edge))
+  t.equal((await source.run(['config', 'list'])).stdout, `${source.labels().join('\n')}\n`)
+  const saved = join(directory(), 'saved')
+  t.match(await source.run(['config', 'list', '--output-dir', saved]), { code: 0, stdout: ': 10\n' })
+  t.notMatch(readFileSync(join(saved, 'service-intentions', '%2A.json'), 'utf8'), 'Index')
+  t.match(await source.write(saved, '--exit-code'), { code: 0, stdout: /^Dry run: 0 of 10/ })
+  await target.write(saved)
+  t.strictSame(target.labels(), source.labels())
+  t.match(await source.run(['config', 'list', '--output-dir', saved]), { code: 1, stderr: 'it is not empty' })
+})
+
+void t.test('validate checks entries against each other without an agent', async t => {
+  const routes = directory(['web/router.json', JSON.stringify(router('web', 'web'))])
+  t.match(await isthmus(['validate', routes]), { code: 1, stderr: /router\.json: service-router\/web: .*protocol "tcp"/ })
+  t.match(await isthmus(['validate', routes, directory(defaults('web'))]), { code: 0, stdout: 'Configuration is valid!' })
+  const ofAgent = directory(['agent.hcl', 'datacentre = "east"'], ['entries/web.json', JSON.stringify(defaults('web'))])
+  t.match(await isthmus(['validate', ofAgent]), { code: 1, stderr: 'datacentre' }, "an agent's directory may have entries below it")
+})
+
+void t.test('whatif takes a directory', async t => {
+  const { run } = await scene(t)
+  const permitted = intentions('api', { Name: 'web', Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/a' } }] })
+  t.match(await run(['whatif', directory(permitted, defaults('api'))]), { code: 0, stdout: /^web -> api GET \/a/m })
 })
 
 void t.test('an agent without the endpoint gets the entries one by one, each after those that it needs', async t => {

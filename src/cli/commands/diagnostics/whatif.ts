@@ -1,7 +1,6 @@
 /** `isthmus whatif`: shows which calls would get a different result if config entries were written or deleted. */
 import type { Command } from 'commander'
 import { UserError } from '../../../lib/user-error.ts'
-import { readText } from '../../../lib/host/user-input.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { restrictionWarnings } from '../../../mesh/validation/restrictions.ts'
 import type { EntryName } from '../../../mesh/validation/entry-set.ts'
@@ -11,10 +10,11 @@ import { shown } from '../../../mesh/names/service-name.ts'
 import { agentEntries, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
 import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { field, parseDocument } from '../../../lib/text/document.ts'
+import { field } from '../../../lib/text/document.ts'
 import { isObject } from '../../../lib/shape.ts'
 import { runInSlices } from '../../../lib/time/slices.ts'
 import { partitionOfEntry } from '../../../mesh/config/entry-partition.ts'
+import { type FileEntry, readEntries, refuseDuplicates } from '../catalog/config/documents.ts'
 import { withChange } from '../../../mesh/access/group-removal.ts'
 
 const maxPrinted = 100
@@ -23,12 +23,14 @@ export function registerWhatif(program: Command, context: CliContext): void {
   const what = 'Show which calls would get a different result if config entries were written or deleted'
   const command = agentCommand<{ format: string }>(program, 'whatif', what, context, async ({ args, client: given, flags }) => {
     const format = checkFormat(flags.format)
-    const [name, ...more] = args
-    if (name === undefined || more.length > 0) throw new UserError('Missing the file with the change: isthmus whatif FILE')
-    const document = parseDocument(await readText(name, context), name)
-    const partition = partitionIn(document, given.partition, name)
+    const name = args.join(', ')
+    if (args.length === 0) throw new UserError('Missing the file with the change: isthmus whatif FILE')
+    const files = await readEntries(args, context)
+    const partition = partitionIn(files, given.partition, name)
+    refuseDuplicates(files.filter(each => field(each.document, 'kind') !== undefined))
     const client = partition === undefined ? given : given.inPartition(partition)
-    const { write, remove } = changeOf(document, name, partition)
+    const changes = files.map(({ document, file }) => changeOf(document, file, partition))
+    const [write, remove] = [changes.flatMap(each => each.write), changes.flatMap(each => each.remove)]
     const { entries: stored, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
     const entries = stored.inPartition(partition)
     const after = withChange(entries, write, remove, cluster.datacenter)
@@ -42,12 +44,15 @@ export function registerWhatif(program: Command, context: CliContext): void {
     say(context, JSON.stringify(found.changed.map(changeView)))
     for (const warning of warnings) context.stderr.write(`Warning: ${warning}\n`)
   })
-  withFormat(command).argument('[file]', 'a config entry, or write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input')
+  withFormat(command).argument(
+    '[files...]',
+    'files or directories of config entries, or a file with write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input',
+  )
 }
 
 /** Returns the partition that the entries or --partition name. Throws if they name different partitions. */
-function partitionIn(document: Record<string, unknown>, flag: string | undefined, name: string): string | undefined {
-  const entries = [document, document['write'], document['delete']].flat()
+function partitionIn(files: readonly FileEntry[], flag: string | undefined, name: string): string | undefined {
+  const entries = files.flatMap(({ document }) => [document, document['write'], document['delete']].flat())
   const [only, other] = new Set([flag, ...entries.map(partitionOfEntry)].filter(Boolean))
   if (other !== undefined) throw new UserError(`${name}: the change names the partitions ${only} and ${other}; preview one at a time`)
   return only

@@ -238,7 +238,7 @@ export class ConfigEntries {
     const before = asWritten(tables.configEntry(given.kind, configEntryName(given)).value)
     const kept = keepClaims(before, withStoredMarks(before, keepRestrictions(isComplete ? undefined : before, given)))
     const next = withHostSettings(withTermsMark(before, kept), this.#tables)
-    if (isSameRecord(before, next)) return undefined
+    if (before && isSameRecord(withZeroValues(before), withZeroValues(next))) return undefined
     // Reviews need the age that the entry will have, because the oldest of equally matching routes wins.
     return { ...writeOf({ ...next, createIndex: before?.createIndex ?? this.#tables.revision + 1 }), before }
   }
@@ -646,6 +646,14 @@ function addsExport(stored: ItemEntry | undefined, next: ItemEntry | undefined):
 /** A file of `isthmus apply` uses the operations of the commands, but neither revokes nor lifts. */
 function ofCommand(intent: Intent): Intent | undefined {
   return currentActor()?.claimedFile ? undefined : intent
+}
+
+/** Adds the values that the API shows for missing fields (wire/views/config-entry-json.ts), so that a copy equals its stored entry. */
+function withZeroValues(entry: ConfigEntry): object {
+  if (entry.kind === 'service-defaults') return { ...entry, protocol: entry.protocol ?? '' }
+  if (entry.kind === 'mesh') return { ...entry, transparentProxy: { meshDestinationsOnly: false, ...entry.transparentProxy } }
+  if (entry.kind !== 'ingress-gateway' || !entry.defaults) return entry
+  return { ...entry, defaults: { maxConnections: 0, maxPendingRequests: 0, maxConcurrentRequests: 0, ...entry.defaults } }
 }
 
 /** Returns the changes that differ from the stored entries. */

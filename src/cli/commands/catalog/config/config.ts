@@ -7,6 +7,7 @@ import { UserError } from '../../../../lib/user-error.ts'
 import { readText } from '../../../../lib/host/user-input.ts'
 import { agentCommand, say, wholeNumber } from '../../../command.ts'
 import { entryName, partitionOfFile } from './documents.ts'
+import { listEntries, type ListFlags } from './list.ts'
 import { inPartition, writeEntries, type WriteFlags } from './write.ts'
 import type { CliContext } from '../../../context.ts'
 import { field, parseDocument } from '../../../../lib/text/document.ts'
@@ -32,16 +33,9 @@ export function registerConfig(program: Command, context: CliContext): void {
   })
     .option('--kind <kind>', 'for example service-defaults')
     .option('--name <name>', 'name of the entry')
-  agentCommand<{ kind?: string; filter?: string }>(config, 'list', 'List the names of all entries of a kind', context, async call => {
-    const { kind, filter } = call.flags
-    if (!kind) throw new UserError('Must specify the -kind parameter')
-    const entries = await doing(
-      `listing config entries for kind ${JSON.stringify(kind)}`,
-      call.client.json('GET', apiPath('/v1/config/:kind', kind), { query: { filter } }),
-    )
-    for (const entry of entries) say(context, entryName(entry, kind))
-  })
+  agentCommand<ListFlags>(config, 'list', 'List all config entries, or the names of those of a kind', context, listEntries)
     .option('--kind <kind>', 'for example service-defaults')
+    .option('--output-dir <directory>', 'save the entries in this new directory, as files for "config write"')
     .option('--filter <expression>', 'only entries that match this filter expression')
 }
 

@@ -1,14 +1,15 @@
 /** Reads config entries from files and directories. It asks no agent. */
 import { readdirSync, realpathSync, statSync } from 'node:fs'
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { withNextStep } from '../../../../api-client/next-steps.ts'
 import { messageOf } from '../../../../lib/errors.ts'
-import { readText } from '../../../../lib/host/user-input.ts'
+import { readFile, readText } from '../../../../lib/host/user-input.ts'
 import { field, parseDocument } from '../../../../lib/text/document.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
 import { listed } from '../../../../lib/text/listed.ts'
+import { decodeText } from '../../../../lib/text/text-file.ts'
 import { UserError } from '../../../../lib/user-error.ts'
-import { parseConfigEntry } from '../../../../mesh/config/config-entry.ts'
+import { isConfigEntryKind, parseConfigEntry } from '../../../../mesh/config/config-entry.ts'
 import { partitionOfEntry } from '../../../../mesh/config/entry-partition.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { writeAllLimits } from '../../../../wire/api/config.ts'
@@ -57,7 +58,7 @@ export async function readEntries(paths: readonly string[], context: CliContext)
 }
 
 /** Lists the files of a directory and its subdirectories. It follows links, and ignores hidden names such as `.git`. */
-export function filesIn(directory: string): { files: string[]; skipped: string[] } {
+function filesIn(directory: string): { files: string[]; skipped: string[] } {
   const [files, skipped, visited]: [string[], string[], Set<string>] = [[], [], new Set()]
   let bytes = 0
   function visit(path: string): void {
@@ -79,6 +80,28 @@ export function filesIn(directory: string): { files: string[]; skipped: string[]
     throw new UserError(`Failed to read the directory ${directory}: ${messageOf(error)}`, 1, { cause: error })
   }
   return { files, skipped }
+}
+
+/**
+ * True if the files have config entries, and not an agent's configuration. An agent reads no subdirectories, so those count only if the
+ * directory has no files of its own.
+ */
+export function hasEntries(paths: readonly string[]): boolean {
+  return paths.some(path => {
+    try {
+      if (!isDirectory(path)) {
+        // A pipe can be read only once.
+        const documents = statSync(path).isFile() ? documentsOf(decodeText(readFile(path), path), path) : []
+        return documents.some(each => isConfigEntryKind(String(field(each, 'kind'))))
+      }
+      const { files } = filesIn(path)
+      const own = files.filter(file => file === join(path, basename(file)))
+      return own.length > 0 ? hasEntries(own) : files.length > 0
+    } catch {
+      // The validation reports a file that cannot be read.
+      return false
+    }
+  })
 }
 
 /** Throws if the entry has a wrong key or type. The agent checks the rest. */

@@ -1,0 +1,57 @@
+/** `isthmus config list`: lists config entries, or saves them as a directory that `config write` accepts. */
+import { existsSync, mkdirSync, readdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { apiPath } from '../../../../api-client/api-path.ts'
+import { doing } from '../../../../api-client/errors.ts'
+import { messageOf } from '../../../../lib/errors.ts'
+import { listed } from '../../../../lib/text/listed.ts'
+import { UserError } from '../../../../lib/user-error.ts'
+import { type ConfigEntryKind, configEntryKinds } from '../../../../mesh/config/config-entry.ts'
+import { type AgentCall, say } from '../../../command.ts'
+import { printNotes } from '../../../known-names.ts'
+import { listIfKnown } from '../../../list-entries.ts'
+import { entryName, labelOf } from './documents.ts'
+
+export interface ListFlags {
+  kind?: string
+  filter?: string
+  outputDir?: string
+}
+
+export async function listEntries({ client, context, flags: { kind, filter, outputDir } }: AgentCall<ListFlags>): Promise<void> {
+  if (filter !== undefined && !kind) throw new UserError('--filter needs --kind, because each kind has other fields')
+  const entries = kind
+    ? await doing(
+        `listing config entries for kind ${JSON.stringify(kind)}`,
+        client.json('GET', apiPath('/v1/config/:kind', kind), { query: { filter } }),
+      )
+    : (await Promise.all((Object.keys(configEntryKinds).sort() as ConfigEntryKind[]).map(each => listIfKnown(client, each)))).flat()
+  if (client.wasFiltered && (!kind || outputDir !== undefined))
+    printNotes(context, ['the entries that this token may not read are left out'])
+  if (outputDir === undefined) {
+    for (const entry of entries) say(context, kind ? entryName(entry, kind) : labelOf(entry))
+    return
+  }
+  const { saved = [], keys = [] } = Object.groupBy(entries, each => (each.Kind === 'inline-certificate' ? 'keys' : 'saved'))
+  try {
+    save(saved, outputDir)
+  } catch (error) {
+    throw new UserError(`Failed to save the entries in ${outputDir}: ${messageOf(error)}`, 1, { cause: error })
+  }
+  if (keys.length > 0) printNotes(context, [`the agent returns no private key, so these are not saved: ${listed(keys.map(labelOf))}`])
+  say(context, `Config entries saved in ${outputDir}: ${saved.length}`)
+}
+
+/** Writes `KIND/NAME.json` for each entry, without the fields that belong to one cluster. */
+function save(entries: readonly Record<string, unknown>[], directory: string): void {
+  if (existsSync(directory) && readdirSync(directory).some(name => !name.startsWith('.')))
+    throw new Error('it is not empty; name a new directory')
+  mkdirSync(directory, { recursive: true })
+  for (const { CreateIndex: _created, ModifyIndex: _modified, Hash: _hash, Status: _status, Partition: _partition, ...entry } of entries) {
+    const kind = String(entry['Kind'])
+    // A shell would expand `*`, and a leading dot would hide the file.
+    const name = encodeURIComponent(entryName(entry, kind)).replaceAll('*', '%2A').replace(/^\./, '%2E')
+    mkdirSync(join(directory, kind), { recursive: true })
+    writeFileSync(join(directory, kind, `${name}.json`), `${JSON.stringify(entry, undefined, 2)}\n`, { flag: 'wx' })
+  }
+}

@@ -5,6 +5,7 @@ import type { AddressInfo } from 'node:net'
 import { dirname, join } from 'node:path'
 import { json } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
+import { managedTag } from '../../src/mesh/catalog/single-host.ts'
 import { configEntryName } from '../../src/mesh/validation/config-entry-check.ts'
 import { type AgentPartsOptions, agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
@@ -150,6 +151,62 @@ void t.test('a directory reopens no revoked call, and its other changes apply', 
   t.match(await write(root), { stdout: /^Config entries unchanged: 4\n$/, stderr: 'stays closed' }, 'the next run writes nothing')
 })
 
+void t.test('--prune deletes what the files lack, and lists the entries that it keeps', async t => {
+  const { write, labels, agent } = await scene(t)
+  const register = (body: object) => fetch(`${agent.url}/v1/agent/service/register`, { method: 'PUT', body: JSON.stringify(body) })
+  for (const Name of ['running', 'sourced']) await register({ Name, Port: 80, Connect: { SidecarService: {} } })
+  await register({ Name: 'app', Port: 80, Tags: [managedTag] })
+  const wildcard = intentions('*', allow('web'))
+  const kept = [
+    intentions('db', { Name: 'web', Action: 'deny' }),
+    group,
+    defaults('limited', 'tcp', { MaxInboundConnections: 5 }),
+    defaults('running'),
+    defaults('sourced', 'tcp', { Meta: { 'isthmus-source-address': '127.0.0.7' } }),
+    intentions('app', allow('job', { SamenessGroup: 'shop' })),
+    defaults('pod', 'http', { Meta: { 'k8s-resource': 'shop/pod' } }),
+  ]
+  await write(directory(wildcard, ...kept, defaults('old'), router('old', 'old'), intentions('old', allow('job'))))
+  const root = directory(wildcard)
+  t.match(await write(root, '--prune', '--exit-code'), { code: 2, stdout: 'Would delete service-router/old' })
+  const { stdout } = await write(root, '--prune')
+  t.strictSame(stdout.split('\n').sort().slice(1, -1), [
+    'Config entries unchanged: 1',
+    'Config entry deleted: service-defaults/old',
+    'Config entry deleted: service-intentions/old',
+    'Config entry deleted: service-router/old',
+    'Not pruned: sameness-group/shop: another entry needs it (cannot delete the sameness-group shop; first remove it from service-intentions/app)',
+    'Not pruned: service-defaults/limited: its deletion could open access',
+    'Not pruned: service-defaults/pod: it belongs to Kubernetes',
+    'Not pruned: service-defaults/running: its deletion would change the protocol of a running service',
+    'Not pruned: service-defaults/sourced: its deletion would change the source address of a running service',
+    'Not pruned: service-intentions/app: it belongs to the command "share --app"',
+    'Not pruned: service-intentions/db: its deletion could open access',
+  ])
+  t.equal((await write(root, '--prune', '--exit-code')).code, 0, 'kept entries are no difference')
+  for (const path of [directory(), directory(['none.json', '[]']), join(root, '0.json'), join(root, 'missing')])
+    t.match(await write(path, '--prune'), { code: 1, stdout: '', stderr: 'check the path' })
+  t.equal(labels().length, kept.length + 1)
+})
+
+void t.test("a team's token writes nothing unless it may write all files, and prunes only its own entries", async t => {
+  const { write, run, labels } = await scene(t, { acl: { tokens: { initialManagement: 'root' } } })
+  const asRoot = ['--token', 'root']
+  await run(['acl', 'policy', 'create', ...asRoot, '--name', 'shop', '--rules', 'service_prefix "shop-" { policy = "write" }'])
+  const created = await run(['acl', 'token', 'create', ...asRoot, '--policy-name', 'shop', '--format', 'json'])
+  const asTeam = ['--token', (JSON.parse(created.stdout) as { SecretID: string }).SecretID]
+  await write(directory(defaults('shop-old'), defaults('billing')), ...asRoot)
+  t.match(await write(directory(defaults('shop-new'), defaults('other')), ...asTeam), {
+    code: 1,
+    stderr: 'service-defaults/other: Permission denied',
+  })
+  t.strictSame(labels(), ['service-defaults/billing', 'service-defaults/shop-old'])
+  const pruned = await write(directory(defaults('shop-new')), '--prune', ...asTeam)
+  t.match(pruned, { code: 0, stderr: 'prunes only the entries that it may read and write' })
+  t.notMatch(pruned.stdout + pruned.stderr, 'billing')
+  t.strictSame(labels(), ['service-defaults/billing', 'service-defaults/shop-new'])
+})
+
 void t.test('config list saves a directory that changes nothing here, and creates the same entries elsewhere', async t => {
   const [source, target] = [await scene(t), await scene(t)]
   const edge = [
@@ -204,7 +261,8 @@ void t.test('an agent without the endpoint gets the entries one by one, each aft
   const run = against(`http://127.0.0.1:${(consul.address() as AddressInfo).port}`)
   t.match(await run(['config', 'write', directory(router('web', 'web'))]), { code: 1, stderr: 'uses a protocol "tcp"' })
   const root = directory(router('web', 'web'), defaults('web'))
-  t.match(await run(['config', 'write', '--dry-run', root]), { code: 1, stderr: 'does not support --dry-run' })
+  for (const flag of ['--dry-run', '--prune'])
+    t.match(await run(['config', 'write', flag, root]), { code: 1, stderr: `does not support ${flag}` })
   t.match(await run(['config', 'write', root]), { code: 0, stderr: 'they are written one by one' })
   t.strictSame(written, ['service-defaults', 'service-router'])
 })

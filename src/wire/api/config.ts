@@ -17,6 +17,8 @@ export const writeAllLimits = { entries: 10_000, bytes: 16 * 1024 * 1024 } as co
 export const WriteAllRequest = z.object({
   entries: z.array(z.record(z.string(), z.unknown())).default([]),
   dryRun: z.boolean().default(false),
+  /** Also deletes the stored entries that the request lacks. */
+  prune: z.boolean().default(false),
 })
 
 export interface EntryResult {
@@ -32,6 +34,8 @@ export interface WriteAllResult {
   Partition: string
   /** The entries of the request in its order, followed by the other entries that the change concerns. */
   Entries: EntryResult[]
+  /** The entries that the request lacks, and that `Prune` does not delete. */
+  Kept: { Kind: string; Name: string; Reason: string }[]
   /** The number of transactions; 0 if nothing changes. */
   Steps: number
   Warnings: string[]

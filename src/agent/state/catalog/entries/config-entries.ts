@@ -222,6 +222,11 @@ export class ConfigEntries {
     throw new MeshError('conflict', 'other writers keep changing config entries between the steps of this change; repeat it')
   }
 
+  /** Returns the changes that these writes ask for, without validating them against other entries. */
+  changesOf(writes: readonly EntryWrite[]): StoredChange[] {
+    return this.#checkedWrites(writes, true).flatMap(each => this.#changeOf(each, this.#tables) ?? [])
+  }
+
   #checkedWrites(writes: readonly EntryWrite[], namesEntries: boolean): EntryWrite[] {
     const seen = new Set<string>()
     return writes.map(({ entry: given, cas, isComplete = false, exposesOwnPortOnly }) => {

@@ -44,6 +44,7 @@ function registerWrite(config: Command, context: CliContext): void {
     writeEntries(call, casOf(call.flags)),
   )
   withCas(command.argument('[files...]', 'files or directories of HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
+    .option('--prune', 'also delete the entries that the files lack; needs a directory')
     .option('--dry-run', 'show the differences and who gains or loses access, and change nothing')
     .option('--exit-code', 'like --dry-run, and exit with 2 if an entry differs')
 }

@@ -1,10 +1,11 @@
 /** `isthmus config write`: writes the entries of each partition as a whole. A single file, and an agent of Consul, get Consul's API. */
 import { warnOf } from '../../../../api-client/client.ts'
 import { doing, responseOf } from '../../../../api-client/errors.ts'
-import { adviceOf, withCommands } from '../../../../lib/text/advice.ts'
+import { adviceOf, advised, isthmus, withCommands } from '../../../../lib/text/advice.ts'
 import { readCommandsHeader } from '../../../../lib/text/commands-header.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../../lib/user-error.ts'
+import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { type EntryResult, writeAllLimits, type WriteAllResult } from '../../../../wire/api/config.ts'
 import { reportLines } from '../../../../wire/sharing/access-report.ts'
 import { printAccess, printWarnings } from '../../../access-report.ts'
@@ -17,6 +18,7 @@ import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
 
 export interface WriteFlags {
   partition?: string
+  prune?: boolean
   dryRun?: boolean
   exitCode?: boolean
 }
@@ -35,7 +37,11 @@ const timeoutMs = 10 * 60_000
 export async function writeEntries(call: WriteCall, cas: number | undefined): Promise<void> {
   const { args, context, flags } = call
   if (args.length === 0) throw new UserError('Must provide exactly one positional argument to specify the config entry to write')
+  if (flags.prune && !args.some(isDirectory))
+    throw new UserError(`--prune deletes every entry that the files lack, so it needs a directory; check the path: ${args.join(', ')}`)
   const entries = await readEntries(args, context)
+  if (flags.prune && entries.length === 0)
+    throw new UserError('The files have no config entry, so --prune would delete all; check the path')
   const isDryRun = flags.dryRun || flags.exitCode
   if (cas !== undefined && isDryRun) throw new UserError('-cas does not work with --dry-run or --exit-code; leave it out')
   const isSingle = entries.length === 1 && !args.some(isDirectory) && !isDryRun
@@ -68,7 +74,7 @@ async function batchesOf(entries: readonly FileEntry[], call: WriteCall): Promis
 
 /** Returns undefined if the agent lacks the endpoint. */
 async function request({ call, entries }: Batch, DryRun: boolean): Promise<WriteAllResult | undefined> {
-  const body = { Entries: entries.map(each => each.document), DryRun }
+  const body = { Entries: entries.map(each => each.document), DryRun, Prune: call.flags.prune ?? false }
   if (Buffer.byteLength(JSON.stringify(body)) > writeAllLimits.bytes)
     throw new UserError(`The config entries exceed ${writeAllLimits.bytes / 2 ** 20} MiB; write them in several commands`)
   try {
@@ -92,6 +98,7 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
       say(call.context, [`Would ${Action} ${Kind}/${Name}`, ...Diff.map(line => `  ${line}`)].map(line => visible(line)).join('\n'))
     for (const line of result.Access ? reportLines(result.Access, undefined, 'Would be') : [])
       say(call.context, withFlags(adviceOf(line), call))
+    printKept(call, result)
     printResultWarnings(call, result)
     const steps = result.Steps > 1 ? `, in ${result.Steps} steps` : ''
     say(call.context, `Dry run: ${changed.length} of ${result.Entries.length} entries would change${steps}.`)
@@ -111,6 +118,7 @@ async function writeBatch(batch: Batch): Promise<string[]> {
   const { call } = batch
   const result = await request(batch, false)
   if (!result) {
+    if (call.flags.prune) throw lacksFlag(call, '--prune')
     printNotes(call.context, ['this agent cannot write several entries as a whole, so they are written one by one'])
     return writeSingly(batch, undefined)
   }
@@ -119,6 +127,7 @@ async function writeBatch(batch: Batch): Promise<string[]> {
     say(call.context, visible(`Config entry ${Action === 'delete' ? 'deleted' : 'written'}: ${Kind}/${Name}`))
   const unchanged = result.Entries.length - changed.length
   if (unchanged > 0) say(call.context, `Config entries unchanged: ${unchanged}`)
+  printKept(call, result)
   if (result.Steps > 1) printNotes(call.context, [`the change exceeds one transaction, and was written in ${result.Steps} steps`])
   printResultWarnings(call, result)
   if (result.Access) printAccess(call, [result.Access])
@@ -127,6 +136,13 @@ async function writeBatch(batch: Batch): Promise<string[]> {
 
 function changedIn({ Entries }: WriteAllResult): EntryResult[] {
   return Entries.filter(each => each.Action !== 'none')
+}
+
+function printKept(call: WriteCall, { Kept, Partition }: WriteAllResult): void {
+  for (const { Kind, Name, Reason } of Kept) say(call.context, visible(`Not pruned: ${Kind}/${Name}: ${Reason}`))
+  if (Kept.length === 0) return
+  const partition = Partition === defaultPartition ? [] : ['--partition', Partition]
+  say(call.context, withFlags(advised`To delete such an entry: ${isthmus`config delete --kind KIND --name NAME ${partition}`}`, call))
 }
 
 function printResultWarnings(call: WriteCall, { Entries, Warnings, Commands }: WriteAllResult): void {

@@ -12,6 +12,7 @@ import { changeLines } from '../../../../../wire/views/audit.ts'
 import { encodeConfigEntry } from '../../../../../wire/views/config-entry-json.ts'
 import { currentActor } from '../../../../lib/actor.ts'
 import { previewAccess } from '../../../../operations/access/preview.ts'
+import { mayPruneAll, planPruning } from '../../../../operations/access/prune.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
 import { viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { redacted } from '../../../../state/audit/redact.ts'
@@ -29,9 +30,10 @@ import { authorizedWrite, decodeEntry } from './config-entries.ts'
 import { warningsAfterBatch, warningsForWrite, warningSource } from './write-warnings.ts'
 
 async function writeAll(call: Call) {
-  const { entries, dryRun } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
+  const { entries, dryRun, prune } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
   if (entries.length > writeAllLimits.entries)
     throw badRequest(`the request has ${entries.length} config entries; write at most ${writeAllLimits.entries} at a time`)
+  if (prune && entries.length === 0) throw badRequest('Prune without an entry would delete all config entries; list those that must stay')
   const source = warningSource(call)
   const writes = await mapInSlices(entries, input => {
     const named = partitionOfEntry(input)
@@ -41,10 +43,12 @@ async function writeAll(call: Call) {
     const write = forEntry(name, () => authorizedWrite(call, entry))
     return { ...write, name, warnings: warningsForWrite({ ...write, isInBatch: entries.length > 1 }, source) }
   })
-  const { changes, steps } = await written(call.agent.configEntries.writeAll(writes, [], { isDryRun: dryRun }))
+  const { deletions, kept } = prune ? await planPruning(call, writes) : { deletions: [], kept: [] }
+  const { changes, steps } = await written(call.agent.configEntries.writeAll(writes, deletions, { isDryRun: dryRun }))
 
   const changed = netChanges(changes)
   const warnings = currentActor()?.keptClosed?.splice(0) ?? []
+  if (prune && !mayPruneAll(viewerOf(call))) warnings.push('this token prunes only the entries that it may read and write')
   const advice: AdviceText[] = [...warnings]
   const laterWarnings = warningsAfterBatch(source)
   const results = await mapInSlices(writes, ({ name, warnings: own }) => {
@@ -58,6 +62,7 @@ async function writeAll(call: Call) {
   return json({
     Partition: call.partition,
     Entries: [...results, ...others.map(resultOf)],
+    Kept: kept.map(({ kind, name, reason }) => ({ Kind: kind, Name: name, Reason: reason })),
     Steps: steps,
     Warnings: warnings.map(plainText),
     Access: await (dryRun ? previewAccess(call, changes) : reportAccess(call)),

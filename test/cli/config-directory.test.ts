@@ -245,6 +245,22 @@ void t.test('whatif takes a directory', async t => {
   t.match(await run(['whatif', directory(permitted, defaults('api'))]), { code: 0, stdout: /^web -> api GET \/a/m })
 })
 
+void t.test("a group's files cause no problem in a member that they list, and that does not run their service", async t => {
+  const { write, run } = await scene(t, { datacenter: 'east', grpc: true })
+  await run(['peering', 'generate-token', '--name', 'north'])
+  const files = (consumer: object) => [
+    { ...group, Members: [{ Peer: 'east' }, { Peer: 'north' }] },
+    { Kind: 'exported-services', Name: 'default', Services: [{ Name: 'api', Consumers: [consumer] }] },
+    intentions('api', allow('web', { SamenessGroup: 'shop' })),
+  ]
+  t.notMatch((await write(directory(...files({ SamenessGroup: 'shop' })))).stderr, 'no peering')
+  const { stdout } = await run(['check'])
+  t.match(stdout, 'exported to a sameness group, and not running in this cluster: api')
+  t.notMatch(stdout, /no such service|no peering/)
+  await write(directory(...files({ Peer: 'north' })))
+  t.match((await run(['check'])).stdout, 'no such service has a sidecar', 'an export to a peer by name still needs the service')
+})
+
 void t.test('an agent without the endpoint gets the entries one by one, each after those that it needs', async t => {
   const written: string[] = []
   const consul = createServer((request, response) => {

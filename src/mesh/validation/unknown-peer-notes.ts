@@ -5,9 +5,13 @@ import type { ConfigEntry } from '../config/config-entry.ts'
 
 const maxNotes = 5
 
-/** `peers` returns the names of all peerings, or undefined if the writer may not read them. */
-export function unknownPeerNotes(entry: ConfigEntry, peers: () => readonly string[] | undefined): string[] {
+/**
+ * `peers` returns the names of all peerings, or undefined if the writer may not read them. A group may list this cluster's `datacenter`, so
+ * that all members can have the same entry.
+ */
+export function unknownPeerNotes(entry: ConfigEntry, peers: () => readonly string[] | undefined, datacenter?: string): string[] {
   const named = new Set(targetsOf(entry).flatMap(each => each?.peer?.toLowerCase() || []))
+  if (entry.kind === 'sameness-group' && datacenter) named.delete(datacenter)
   const known = named.size === 0 ? undefined : peers()
   if (known === undefined) return []
   return [...named]

@@ -88,6 +88,8 @@ export interface ShareRow {
   PartnerAccess?: string | undefined
   /** The other services to which the calls are routed or fail over. */
   Targets?: string[] | undefined
+  /** True if the service is exported only to a sameness group, and does not run in this cluster. Other members may run it. */
+  RunsElsewhere?: boolean | undefined
   /** True for an exported share whose routes let no call through. */
   IsBlocked?: boolean | undefined
   /** True if a proxy lets calls through that `Access` excludes. The first note names it. */

@@ -22,7 +22,7 @@ import { type ShareState, expiryOf, hasExpired, isRevocation, wasDenied } from '
 import { grantsAccess, hasExpiredEarly, renewalAdvice, requestTermsOf, sharedMembers } from '../../../mesh/sharing/shares.ts'
 import { type Suspension, resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
 import type { ShareRow } from '../../../wire/sharing/shares.ts'
-import { groupOf } from '../../../mesh/sharing/group-expansion.ts'
+import { asWritten, groupOf } from '../../../mesh/sharing/group-expansion.ts'
 
 type Visible = Pick<Tables, 'configEntry' | 'configEntries'>
 
@@ -33,6 +33,12 @@ export function shareRows(view: SharingView, visible: Visible, peers?: readonly 
   const exports = visible.configEntry('exported-services', view.tables.partitionName).value
   const { peerLimits } = visible.configEntry('mesh', 'mesh').value ?? {}
   const resolver = (name: string) => visible.configEntry('service-resolver', name).value
+  const isRegistered = (name: string) => view.tables.instances(name).value.length + view.tables.connectInstances(name).value.length > 0
+  const runsElsewhere = (service: string, peer: string) =>
+    service !== '*' &&
+    isExportedToPeer(exports, service, peer) &&
+    !isExportedToPeer(asWritten(exports), service, peer) &&
+    ![service, ...view.access.otherTargets(service)].some(isRegistered)
   const row = (Service: string, Peer: string, ...details: Partial<ShareRow>[]): ShareRow => {
     const Members = sharedMembers({ exports, resolver }, Service, Peer)
     const common: ShareRow = {
@@ -46,6 +52,7 @@ export function shareRows(view: SharingView, visible: Visible, peers?: readonly 
       Limits: '',
       PeerLimits: quotaText(limitOfPeer(peerLimits, Peer)),
       ...(Members.length > 0 && { Members }),
+      ...(runsElsewhere(Service, Peer) && { RunsElsewhere: true }),
       HostHeader: hostHeaderOf(visible.configEntry('service-defaults', Service).value),
     }
     return Object.assign(common, ...details)

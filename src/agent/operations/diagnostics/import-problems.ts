@@ -3,6 +3,7 @@ import { compareText } from '../../../lib/collections/order.ts'
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { type GroupMember, membersOfGroup } from '../../../mesh/config/sameness-group.ts'
 import { endAdvice, endText } from '../../../mesh/sharing/terms.ts'
 import { type ImportRow, isShared } from '../../../wire/sharing/imports.ts'
 import { isDownAtPeer } from '../../state/catalog/imports/down-at-peer.ts'
@@ -73,10 +74,19 @@ export function* downImports({ tables, peerings }: TrafficScene, by: Authorizer)
     const rows = Map.groupBy(shared, row => row.Service)
     const advice = `Tell the operator of ${peer}; "isthmus status" there names the cause.`
     for (const { service, isOfMesh, ...problem } of down.sort((a, b) => compareText(a.service, b.service))) {
+      const isListed = rows.get(service)?.some(row => row.Consent === 'listed')
+      if (!isListed && runsInOtherMember(service, peer, tables)) continue
       if (rows.get(service)?.some(row => isOfMesh || isForCalls(row, tables)))
         yield { ...problem, kind: 'import-down', severity: 'critical', peer, destination: `${service}@${peer}`, advice }
     }
   }
+}
+
+/** True if the peer has no instance of the service, and another member of one of its sameness groups has. All members may export it. */
+function runsInOtherMember(service: string, peer: string, tables: Tables): boolean {
+  const runsIn = (member: GroupMember) => !member.partition && tables.instances(service, member.peer).value.length > 0
+  const groups = tables.configEntries('sameness-group').value.map(each => membersOfGroup(each, tables.partitionName))
+  return !runsIn({ peer }) && groups.some(members => members.some(each => each.peer === peer) && members.some(runsIn))
 }
 
 interface Outage extends Pick<Found, 'text' | 'cause'> {

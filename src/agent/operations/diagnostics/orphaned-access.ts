@@ -3,13 +3,14 @@ import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../../mesh/acl/entry-permissions.ts'
+import { groupOf } from '../../../mesh/sharing/group-expansion.ts'
 import { grantsAccess } from '../../../mesh/sharing/shares.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Found } from './problems.ts'
 import { callerText } from '../../../mesh/access/access-text.ts'
 
 /** Lists the readable grants to peers and other partitions, each with its entry and caller. */
-export function foreignGrants(tables: Tables, by: Authorizer): { entry: string; peer: string; partition: string }[] {
+export function foreignGrants(tables: Tables, by: Authorizer): { entry: string; peer: string; partition: string; isByGroup: boolean }[] {
   const entries = [...tables.configEntries('exported-services').value, ...tables.configEntries('service-intentions').value]
   return entries
     .filter(({ kind, name }) => mayReadEntry(by, kind, name))
@@ -20,13 +21,15 @@ export function foreignGrants(tables: Tables, by: Authorizer): { entry: string; 
         const { peer = '', partition = '' } = source
         if (!peer && !partition) return []
         const caller = 'name' in source ? ` (${callerText({ name: String(source.name), peer, partition })})` : ''
-        return { entry: `${each.kind}/${each.name}${caller}`, peer, partition }
+        return { entry: `${each.kind}/${each.name}${caller}`, peer, partition, isByGroup: groupOf(source) !== undefined }
       })
     })
 }
 
-export function* orphanedAccess(tables: Tables, by: Authorizer): Generator<Found> {
-  const orphaned = foreignGrants(tables, by).filter(({ peer, partition }) =>
+export function* orphanedAccess(tables: Tables, datacenter: string, by: Authorizer): Generator<Found> {
+  // A group may list this cluster, so that all members can have the same entry.
+  const foreign = foreignGrants(tables, by).filter(({ peer, isByGroup }) => !isByGroup || peer !== datacenter)
+  const orphaned = foreign.filter(({ peer, partition }) =>
     peer ? by.allows('peering', 'read') && !tables.peering(peer).value : by.allows('operator', 'read') && !tables.partition(partition),
   )
   for (const [name, grants] of Map.groupBy(orphaned, each => (each.peer ? `peering ${each.peer}` : `partition ${each.partition}`))) {

@@ -42,7 +42,8 @@ export function* shareProblems(facts: Facts, known: readonly Problem[], by: Auth
     const findings = [...ofNotes(row), ...(State === 'denied' || isBehindAlias ? [] : ofTerms(row, view, nowMs))]
     for (const each of findings) yield { ...each, service: Service, peer }
     const isOpen = (State === 'active' || State === 'export-only') && row.Exported && !row.IsBlocked && !isBehindAlias
-    if (isOpen && Service !== '*' && peering && !hasEnded(peering) && by.allows('service', 'read', Service)) callable.push(row)
+    const isOwn = Service !== '*' && !row.RunsElsewhere
+    if (isOpen && isOwn && peering && !hasEnded(peering) && by.allows('service', 'read', Service)) callable.push(row)
   }
   const down = downServices(known)
   for (const [service, own] of Map.groupBy(callable, row => row.Service)) if (!down.has(nameKey(service))) yield* ofService(own, facts, by)

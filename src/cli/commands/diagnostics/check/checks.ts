@@ -208,8 +208,11 @@ async function workingShares(client: AgentClient, { problems, peers }: TrafficSu
   const concerns = ({ Service, Peer, Targets = [] }: ShareRow, { kind, peer, service, cause }: Problem) =>
     [Peer, ''].includes(peer) && (cause !== undefined || kind.startsWith('gateway-') || ['', Service, ...Targets].includes(service))
   const rows = await client.json('GET', sharesPath)
-  const working = rows.filter(row => row.State === 'active' && row.Service !== '*' && !serious.some(each => concerns(row, each)))
-  const results: Result[] = []
+  const active = rows.filter(row => row.State === 'active' && row.Service !== '*')
+  const working = active.filter(row => !row.RunsElsewhere && !serious.some(each => concerns(row, each)))
+  const elsewhere = active.filter(row => row.RunsElsewhere).map(row => row.Service)
+  const results =
+    elsewhere.length > 0 ? [ok(`exported to a sameness group, and not running in this cluster: ${listedOnce(elsewhere)}`)] : []
   for (const group of groupsOf(working, row => row.Service)) {
     const { Service, Caller, Peer } = group[0]
     const source = `${Caller.replace('*', '') || someCaller}@${Peer}`

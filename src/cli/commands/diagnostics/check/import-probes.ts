@@ -5,6 +5,7 @@ import { WhyReport } from '../../../../mesh/explain/why-report.ts'
 import { someCaller } from '../../../../mesh/names/service-name.ts'
 import { hostOf } from '../../../../mesh/plan/mesh-names.ts'
 import type { ImportRow } from '../../../../wire/sharing/imports.ts'
+import { listIfKnown } from '../../../list-entries.ts'
 import { allowedCaller } from '../../sharing/import-list.ts'
 import { probeAsProxy } from '../why/proxy-probe.ts'
 import type { ServiceProbe } from './peer-paths.ts'
@@ -26,6 +27,11 @@ export async function askWhy(client: AgentClient, query: Record<string, string>)
   return decoded.value
 }
 
+async function isGroupMember(client: AgentClient, peer: string): Promise<boolean> {
+  const groups = await listIfKnown(client, 'sameness-group')
+  return groups.some(({ Members }) => Members?.some(each => each.Peer === peer))
+}
+
 export async function probeImports(client: AgentClient, peer: string, rows: readonly ImportRow[]): Promise<ImportProbes> {
   const names = Object.keys(await client.json('GET', '/v1/catalog/services', { query: { peer } }))
   const services = names.flatMap(name => /^(.+)-sidecar-proxy$/.exec(name)?.[1] ?? [])
@@ -40,7 +46,8 @@ export async function probeImports(client: AgentClient, peer: string, rows: read
     const query = { source, url: `http://${hostOf({ service, peer })}/` }
     const report = await askWhy(client, query)
     if (report.verdict === 'unreachable' || report.probe === undefined) {
-      result.unreachable.push({ service, report })
+      // A group's member may export a name that it does not run. The agent reports that if no member runs it.
+      if (names.includes(service) || !(await isGroupMember(client, peer))) result.unreachable.push({ service, report })
       return []
     }
     // All services of a peer are behind the same gateways, so large packets are tested once.

@@ -62,7 +62,7 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
     ...hostSourceNotes(entry, source),
     ...(source.reports?.hasEnvoys ? overrideNotes(entry) : []),
-    ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name))),
+    ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name)), datacenter),
     ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
     ...(isInBatch && entry.kind !== 'sameness-group' ? [] : routingNotes(normal, source)),
   ]

@@ -38,6 +38,7 @@ export const benchmarks = {
   ),
   names: at('fleet/names', 'the first call to a name of `up --dns`, with 10 and 200 customers', `${fleetNeeds} nft`),
   files: at('files', '`isthmus apply` with a file for each of 100 and 1,000 customers; --ports adds an imported port to each'),
+  entries: at('entries', '`config write` for a directory of 2,000 entries, on LMDB and on etcd', 'linux etcd'),
   partitions: at('partitions', '200 admin partitions of 100 services, beside the same services in one'),
   hosts: at('hosts/main', 'the cost to a server of 1,000 client agents'),
   'hosts-failover': at('hosts/several', '1,000 client agents whose server stops', 'linux etcd'),

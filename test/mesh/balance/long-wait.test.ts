@@ -4,7 +4,7 @@ import { RequestAttempts } from '../../../src/mesh/balance/request-attempts.ts'
 
 const endpoint = { id: 'gateway', address: '192.0.2.1', port: 8443, weight: 1, healthy: true }
 
-function sent(connection: object | undefined, more: Partial<RequestAttempts> = {}) {
+function sent(connection: object | undefined, more: object = {}) {
   const attempts = new RequestAttempts()
   attempts.begin()
   Object.assign(attempts, { waitsLong: true, routing: { hasReachableTarget: true } }, more)

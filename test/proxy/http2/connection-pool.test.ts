@@ -156,7 +156,7 @@ t.test("the server's limit on streams is kept: whoever finds no room waits, firs
     return got
   })
   t.strictSame(pool.acquire(new RequestAttempts()), { reset: 'overflow' })
-  gone.end({ status: 0, source: 'downstream', grpcStatus: -1 })
+  gone.end({ source: 'downstream', reason: 'client-abort', grpcStatus: -1 })
   const later = Promise.resolve(pool.acquire(new RequestAttempts())).then(() => order.push('third'))
   request.stream.reset(errorCode.cancel)
   t.equal(await waiting, first)

@@ -189,7 +189,7 @@ t.test('a request whose attempt is over waits no more, and one for which no conn
   const gone = new RequestAttempts()
   let isServed = false
   void Promise.resolve(pool.acquire(gone)).then(() => (isServed = true))
-  gone.end({ status: 0, source: 'downstream', grpcStatus: -1 })
+  gone.end({ source: 'downstream', reason: 'client-abort', grpcStatus: -1 })
   first.release()
   await settle()
   t.equal(isServed, false, 'the ended request gets no connection')

@@ -26,7 +26,7 @@ export interface AppShare {
   callers: readonly PeerCaller[]
   terms: ShareTerms
   isDryRun: boolean | undefined
-  reviewChanges: ShareReview
+  reviewChanges?: ShareReview
 }
 
 export function nameTaken(name: string): MeshError {

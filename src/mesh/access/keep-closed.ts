@@ -7,6 +7,7 @@ import { coversCall } from '../authorization/imports.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
 import type { ImportedService } from '../config/imported-services.ts'
 import { type IntentionSource, ServiceIntentions } from '../config/intention-entry.ts'
+import { isExportedToPeer } from '../routing/exported.ts'
 import { claimedChanges, claimsOf, withClaims } from '../sharing/claims.ts'
 import { hasItems, itemKey } from '../sharing/entry-items.ts'
 import { asWritten } from '../sharing/group-expansion.ts'
@@ -16,7 +17,17 @@ import { grantsAccess, revocationOf } from '../sharing/shares.ts'
 import { normaliseConfigEntry } from '../validation/config-entry-check.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
 import { callerText, serviceText } from './access-text.ts'
-import { type Change, changeKey, type Entries, type PeerCall, reopenedCalls, type Revocations, serviceOfMember } from './revocations.ts'
+import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
+import {
+  type Change,
+  changeKey,
+  type Entries,
+  type PeerCall,
+  reopenedCalls,
+  type Revocations,
+  serviceOfMember,
+  withChanges,
+} from './revocations.ts'
 import { withoutExport } from './unshare.ts'
 
 /** The removal of a sameness group's member can also revoke a caller of this cluster. Its `peer` is empty. */
@@ -41,6 +52,7 @@ export function keepClosed(before: Entries, given: readonly Change[], revocation
   // The remaining calls pass by a wildcard, a sameness group or a route. A denial for all services may make the others unnecessary.
   for (const call of reopened().filter(each => each.service === '*')) deny(draft, call)
   for (const call of reopened()) deny(draft, call)
+  omitUnusedExports(draft, calls)
   return { changes: draft.changes, calls: [...denied, ...calls], omitsItems: omitted.length > 0 }
 }
 
@@ -144,6 +156,18 @@ function omitImport(draft: Draft, { service, peer, caller }: PeerCall): boolean 
   if (![...entry.services, ...(entry.allPeers ?? [])].some(allows)) return false
   draft.set({ ...entry, services: edit(entry.services, stored?.services), allPeers: edit(entry.allPeers, stored?.allPeers) })
   return true
+}
+
+/** Leaves out the exports that would return without a caller, and would show the service's instances to the peer. */
+function omitUnusedExports(draft: Draft, calls: readonly PeerCall[]): void {
+  const after = withChanges(draft.before, draft.changes)
+  const access = new PartnerAccess(routedEntries(after.get, after))
+  const exportsIn = ({ get }: Pick<Entries, 'get'>) => get('exported-services', after.partition)
+  for (const { kind, service, peer } of calls) {
+    const isNew = !isExportedToPeer(exportsIn(draft.before), service, peer) && isExportedToPeer(exportsIn(draft), service, peer)
+    if (kind === 'share' && isNew && !access.ofOrigin({ peer }, service).some(passesAnywhere))
+      draft.set(withoutExport(exportsIn(draft)!, service, peer))
+  }
 }
 
 function deny(draft: Draft, { kind, service, peer, caller }: PeerCall): void {

@@ -1,15 +1,11 @@
 /** Edits the config entries of a backup so that they open no call that the restoring cluster has revoked (mesh/access/keep-closed.ts). */
 import { type AdviceText, advised, isthmus } from '../../../lib/text/advice.ts'
 import { type ClosedCall, closedCallText, keepClosed, liftCommand } from '../../../mesh/access/keep-closed.ts'
-import { PartnerAccess, passesAnywhere, routedEntries } from '../../../mesh/access/partner-access.ts'
 import { type Change, type Entries, type Mark, revocationsIn, withChanges } from '../../../mesh/access/revocations.ts'
-import { withoutExport } from '../../../mesh/access/unshare.ts'
 import type { History } from '../../../mesh/apply/history.ts'
 import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
-import { isExportedToPeer } from '../../../mesh/routing/exported.ts'
-import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
 import { remainingText, requestTermsOf } from '../../../mesh/sharing/shares.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
@@ -79,7 +75,7 @@ function inPartition(partition: string, restore: Restore): { edited: Change[]; n
   const { changes, calls } = keepClosed(before, given, revocations)
   const backup = withChanges(before, given)
   return {
-    edited: [...changes.filter((each, at) => each !== given[at]), ...withoutUnusedExports(before, withChanges(before, changes), calls)],
+    edited: changes.filter((each, at) => each !== given[at]),
     notes: [...new Map(calls.map(call => [closedCallText(call), call])).values()].map(call => noteOf(call, backup)),
   }
 }
@@ -101,23 +97,6 @@ function otherPartners({ present, saved, replaces }: Restore): [peer: string, ma
   return [...recordsUnder<TrustBundle>(keys.trustBundle(''), present)]
     .filter(([key, { trustDomain }]) => !replaces(key) && former.has(key) && former.get(key)!.trustDomain !== trustDomain)
     .map(([, { peer }]) => [peer, (['share', 'import'] as const).map(kind => ({ kind, service: '*', peer, caller: '*', isRevoked: true }))])
-}
-
-/** Leaves out the exports that would return without a caller, and would show the service's instances to the peer. */
-function withoutUnusedExports(before: Entries, after: Entries, calls: readonly ClosedCall[]): Change[] {
-  const [kind, name] = ['exported-services', before.partition] as const
-  const access = new PartnerAccess(routedEntries(after.get, after))
-  const unused = calls.filter(
-    ({ service, peer, ...call }) =>
-      call.kind === 'share' &&
-      peer &&
-      !isExportedToPeer(before.get(kind, name), service, peer) &&
-      !access.ofOrigin({ peer }, service).some(passesAnywhere),
-  )
-  const exports = asWritten(after.get(kind, name))
-  if (!exports || unused.length === 0) return []
-  const entry = unused.reduce((rest, { service, peer }) => withoutExport(rest, service, peer), exports)
-  return [{ kind, name, entry: entry.services.length > 0 || entry.meta ? entry : undefined }]
 }
 
 function noteOf(call: ClosedCall, backup: Entries): AdviceText {

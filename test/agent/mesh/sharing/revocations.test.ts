@@ -57,6 +57,19 @@ t.test('a write applies without the revoked caller, and names the command that l
   t.same(await sources('api'), ['web@east allow'], 'afterwards, a write opens the caller')
 })
 
+t.test('a directory does not bring back the export of a revoked share', async t => {
+  const { send, read, share, unshare } = await scene(t)
+  await share('api', 'web@east')
+  await unshare(web)
+  const Services = ['api', 'db'].map(Name => ({ Name, Consumers: [{ Peer: 'east' }] }))
+  const Entries = [
+    { Kind: 'exported-services', Name: 'default', Services },
+    { Kind: 'service-intentions', Name: 'api', Sources: [allow('web')] },
+  ]
+  await send('PUT', 'isthmus/config', { Entries })
+  t.same((await read('config/exported-services/default')).Services, Services.slice(1), 'only the other service is exported')
+})
+
 t.test('a revoked wildcard covers the callers that it had admitted, until one is shared', async t => {
   const { intentions, share, unshare, sources } = await scene(t)
   await intentions('api', allow('*'), allow('named'))

@@ -235,8 +235,17 @@ void t.test('validate checks entries against each other without an agent', async
   const routes = directory(['web/router.json', JSON.stringify(router('web', 'web'))])
   t.match(await isthmus(['validate', routes]), { code: 1, stderr: /router\.json: service-router\/web: .*protocol "tcp"/ })
   t.match(await isthmus(['validate', routes, directory(defaults('web'))]), { code: 0, stdout: 'Configuration is valid!' })
+  t.match(await isthmus(['validate', directory()]), { code: 1, stderr: 'check the path' }, 'an empty directory fails')
   const ofAgent = directory(['agent.hcl', 'datacentre = "east"'], ['entries/web.json', JSON.stringify(defaults('web'))])
   t.match(await isthmus(['validate', ofAgent]), { code: 1, stderr: 'datacentre' }, "an agent's directory may have entries below it")
+})
+
+void t.test('config delete says that it has kept the denial of a revocation', async t => {
+  const { run, write } = await scene(t)
+  await write(directory(intentions('api', allow('*', { Peer: 'east' }))))
+  await run(['unshare', 'api', '--with', 'web@east'])
+  const deleted = await run(['config', 'delete', '--kind', 'service-intentions', '--name', 'api'])
+  t.match(deleted, { code: 0, stdout: 'Config entry kept, at least in part: service-intentions/api', stderr: 'stays closed' })
 })
 
 void t.test('whatif takes a directory', async t => {

@@ -66,7 +66,9 @@ function registerDelete(config: Command, context: CliContext): void {
     )
     if (call.client.parse(answer.body) === false) throw new UserError(`Config entry not deleted: ${kind}/${name}`)
     warnOf(answer, `${kind}/${name}`, context)
-    say(context, `Config entry deleted: ${kind}/${name}`)
+    // The warnings say why an entry remains. The token may lack the permission to read it.
+    const rest = await call.client.call('GET', entryPath(kind, name)).catch(() => undefined)
+    say(context, `Config entry ${rest ? 'kept, at least in part' : 'deleted'}: ${kind}/${name}`)
     if (kind === 'service-intentions') await warnOfDetached(call, [name])
     if (wasMissing)
       printNotes(context, [`there was no such entry, so nothing changed; "isthmus config list -kind ${kind}" shows the names`])

@@ -104,6 +104,10 @@ export function hasEntries(paths: readonly string[]): boolean {
   })
 }
 
+export function isEmptyDirectory(path: string): boolean {
+  return isDirectory(path) && filesIn(path).files.length === 0
+}
+
 /** Throws if the entry has a wrong key or type. The agent checks the rest. */
 export function checkForm({ document, file }: FileEntry, namesFile: boolean): void {
   const parsed = parseConfigEntry(document)

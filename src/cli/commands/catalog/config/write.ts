@@ -91,7 +91,7 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
   for (const batch of batches) {
     const { call } = batch
     const result = await request(batch, true)
-    if (!result) throw lacksFlag(call, '--dry-run')
+    if (!result) throw lacksFlag(call, exitCode ? '--exit-code' : '--dry-run')
     if (batches.length > 1) say(call.context, `Partition ${result.Partition}:`)
     const changed = changedIn(result)
     for (const { Kind, Name, Action, Diff } of changed)
@@ -109,7 +109,7 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
 
 function lacksFlag({ client }: WriteCall, flag: string): UserError {
   return new UserError(
-    `${client.address} does not support ${flag}, which needs isthmus after 0.5.0 on that agent and its servers; upgrade them`,
+    `${client.address} does not support ${flag}, which needs a release of isthmus after 0.5.0 on that agent and its servers. Nothing was changed`,
   )
 }
 

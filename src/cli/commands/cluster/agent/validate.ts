@@ -25,8 +25,9 @@ export function registerValidate(program: Command, context: CliContext): void {
 
 /** Returns the warnings, or undefined if the files have no config entries. */
 async function validateIfEntries(files: string[], context: CliContext): Promise<string[] | undefined> {
-  const { hasEntries, readEntries } = await import('../../catalog/config/documents.ts')
-  if (!hasEntries(files)) return undefined
+  const { hasEntries, isEmptyDirectory, readEntries } = await import('../../catalog/config/documents.ts')
+  // An empty checkout must fail here, as it does in `config write`.
+  if (!hasEntries(files) && !files.every(isEmptyDirectory)) return undefined
   const { validateEntries } = await import('../../catalog/config/validate-entries.ts')
   return validateEntries(await readEntries(files, context))
 }

@@ -162,9 +162,11 @@ async function remove(call: Call) {
   if (known !== 'empty') demandOperator(call, changedGuardedSetting(call.unfiltered.configEntry(known.kind, name).value, undefined))
   const closing = known === 'empty' ? [] : protocolNotes(call.unfiltered, { ...known, name })
   const stored = known === 'empty' ? undefined : call.unfiltered.configEntry(known.kind, name).value
-  const rest = stored && afterDeletion(stored.kind, call.unfiltered)
-  const lifted = [...restrictionNotes(stored, rest, { isComplete: true }), ...(rest ? [hostSettingsNote] : [])]
   const deleted = known === 'empty' ? true : await call.agent.configEntries.delete(known.kind, name, cas)
+  // Revocations and the settings of `isthmus up` outlast a deletion.
+  const rest = stored && call.unfiltered.configEntry(stored.kind, name).value
+  const keepsHostSettings = stored && afterDeletion(stored.kind, call.unfiltered)
+  const lifted = [...restrictionNotes(stored, rest, { isComplete: true }), ...(keepsHostSettings ? [hostSettingsNote] : [])]
   return json(cas === undefined ? {} : deleted, noteHeader(deleted ? [...closing, ...lifted] : []))
 }
 

@@ -29,6 +29,9 @@ export interface AdminSource {
   report?: TakeReport | undefined
 }
 
+/** How long a closing server waits for its requests, such as a readiness probe that it accepted just before a hot restart. */
+const lastRequestMs = 1000
+
 export interface AdminServer {
   port: number
   close(): Promise<void>
@@ -56,8 +59,13 @@ export async function startAdminServer(
     close: () =>
       new Promise(resolve => {
         sockets.release(server)
-        server.close(() => resolve())
-        server.closeAllConnections()
+        const finish = () => {
+          clearTimeout(timer)
+          server.closeAllConnections()
+          resolve()
+        }
+        const timer = setTimeout(finish, lastRequestMs)
+        server.close(finish)
       }),
   }
 }

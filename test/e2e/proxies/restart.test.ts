@@ -53,6 +53,7 @@ t.test('proxies are replaced', async t => {
     })
     t.teardown(() => tunnel.end())
     const traffic = new SteadyTraffic(scene.apiPort, { keepAlive: 4, fresh: 2, isRight })
+    t.teardown(() => traffic.end())
     const took: Record<string, number[]> = { web: [], api: [], gateway: [] }
     const first = new Map(each.map(([name, cluster]) => [name, cluster.pid(name)]))
     for (let i = 0; i < restarts; i += 1) {

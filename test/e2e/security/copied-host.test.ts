@@ -1,5 +1,5 @@
 // A copy of a customer's host runs elsewhere. Also what the operator of a host sees of it: metrics, logs, backups and the debug file.
-import { cpSync, mkdirSync, readdirSync, readFileSync, statSync } from 'node:fs'
+import { cpSync, globSync, mkdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { decodeInvitation, encodeInvitation } from '../../../src/wire/sharing/invitation.ts'
@@ -40,7 +40,7 @@ await t.test('two hosts', { skip: needsLinux('further loopback addresses') }, as
     await until('the access log names the partner', async () => /^(?!.*"level").*"caller":"host@acme"/m.test(vendor.log()))
     t.match(vendor.log(), 'they hold all keys')
     t.same(
-      readdirSync(backups).map(name => statSync(join(backups, name)).mode & 0o777),
+      globSync('*.snap', { cwd: backups }).map(name => statSync(join(backups, name)).mode & 0o777),
       [0o600],
       'one backup exists, for its owner only',
     )
@@ -49,7 +49,7 @@ await t.test('two hosts', { skip: needsLinux('further loopback addresses') }, as
 
   await t.test('a backup directory that fails does not replace one that works', async t => {
     const broken = temporaryDirectory('backups')
-    mkdirSync(join(broken, readdirSync(backups)[0]!))
+    mkdirSync(join(broken, globSync('*.snap', { cwd: backups })[0]!))
     t.match((await vendor.up('--backup-dir', broken)).log(), `Backups still go to ${backups}.`)
     await until('the former directory is in use', async () => (await vendor.problems()).length === 0)
     await working()

@@ -150,6 +150,8 @@ t.test('failover watch lost: a failover target in a peer is heard of for as long
   const [exporter, importer] = await scene(t, ['dc1', 'dc2'])
   await write(importer, { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
   await write(exporter, { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
+  // Terms without a share for the caller would make it skip the target.
+  await write(exporter, { Kind: 'mesh', HideTermsFromPeers: true })
   await mesh(importer, 'shop')
   await mesh(importer, 'web', [{ destinationName: 'shop' }])
   const Failover = { '*': { Targets: [{ Service: 'api', Peer: 'seller' }] } }

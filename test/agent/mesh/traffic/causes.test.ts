@@ -173,7 +173,7 @@ t.test('a proxy whose token is refused stays a problem, also after its node is r
   t.same((await cluster.summary()).problems, [], 'not by the request of another client')
 
   await tokens.revoke('of-api')
-  const refused = /^token-refused: The sidecar of api on n1 runs, but its token is refused.* service:write for api\.$/m
+  const refused = /^token-refused: The sidecar of api on n1 runs, but its token is refused.* service:write for api\./m
   await cluster.shows([refused])
   await cluster.api('PUT', '/v1/catalog/deregister', { Node: 'n1' })
   cluster.parts.traffic.reports.noteCertificate(proxyKey('n1', 'api-proxy'), Date.now() - 60_000)

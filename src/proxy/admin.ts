@@ -49,6 +49,8 @@ export async function startAdminServer(
       answer(request, response, source).catch((error: unknown) => response.destroy(error as Error))
     })
     server.maxConnections = 64
+    // `close` would call this, and cut a connection whose request has not arrived yet. No other is idle, because each response closes it.
+    server.closeIdleConnections = () => {}
     return server
   }
   const server = await sockets.listen(adminSocket, { address: host, port }, make).catch((error: NodeJS.ErrnoException) => {
@@ -72,7 +74,12 @@ export async function startAdminServer(
 
 async function answer(request: IncomingMessage, response: ServerResponse, source: AdminSource): Promise<void> {
   const head = (status: number, type: string) =>
-    response.writeHead(status, { 'content-type': type, 'cache-control': 'no-store', 'x-content-type-options': 'nosniff' })
+    response.writeHead(status, {
+      'content-type': type,
+      'cache-control': 'no-store',
+      'x-content-type-options': 'nosniff',
+      connection: 'close',
+    })
   const send = (status: number, type: string, body: string) => void head(status, type).end(body)
   if (!hostAllowed(request.headers.host)) return send(403, 'text/plain', 'host name not allowed: use the IP address\n')
   const reported = source.report && (await takeReport(request, source.report))

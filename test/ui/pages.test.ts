@@ -128,6 +128,7 @@ t.test('the web UI', { skip }, async t => {
     await save(page)
     t.same(await entry('exported-services/default'), edited(exported, '{"Peer":"west"},', ''))
     t.notMatch(JSON.stringify(await entry('service-intentions/payments')), 'billing')
+    await api('DELETE', '/v1/isthmus/shares', { Services: ['payments'], Callers: ['billing@west'], Lift: true })
     await api('PUT', '/v1/config', shared)
 
     const mesh = await entry('mesh/mesh')

@@ -31,8 +31,8 @@ t.test('an import is added and withdrawn beside the terms of the peer', { skip }
   await seen(page, 'Not imported')
   await answers(403)
   faults.push(...(await inspect(page, 'imports-2-withdrawn')))
-  const AllPeers = [{ Name: 'api', Callers: ['web'], AllowedOrigins: ['https://app.example'] }]
-  await east.api('PUT', '/v1/config', { Kind: 'imported-services', Name: '*', AllPeers })
+  const fromAll = ['import', 'api@*', '--all-peers', '--for', 'web', '--allow-origin', 'https://app.example']
+  t.match(await against(`http://127.0.0.1:${east.ports.http}`)(fromAll), { code: 0 }, 'a command lifts the revocation')
   await seen(page, 'from all peers')
   await seen(page, 'Admits web pages of https://app.example')
   await answers(200)

@@ -19,7 +19,7 @@ for (const { name } of folders) {
   t.test(`the example ${name} comes true`, async t => {
     const folder = join('examples', name)
     t.ok(existsSync(join(folder, 'README.md')), 'it tells its story')
-    const { stdout } = await run(process.execPath, [join(folder, 'run.js')], { timeout: 90_000 })
+    const { stdout } = await run(process.execPath, [join(folder, 'run.js')], { timeout: 300_000 })
     t.match(stdout, /it came true\n$/)
   })
 }

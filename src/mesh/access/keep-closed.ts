@@ -15,19 +15,10 @@ import { withImport } from '../sharing/import-items.ts'
 import { isRevocation } from '../sharing/share-state.ts'
 import { grantsAccess, revocationOf } from '../sharing/shares.ts'
 import { normaliseConfigEntry } from '../validation/config-entry-check.ts'
-import type { EntrySet } from '../validation/entry-set.ts'
+import { entryKey, type EntrySet } from '../validation/entry-set.ts'
 import { callerText, serviceText } from './access-text.ts'
 import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
-import {
-  type Change,
-  changeKey,
-  type Entries,
-  type PeerCall,
-  reopenedCalls,
-  type Revocations,
-  serviceOfMember,
-  withChanges,
-} from './revocations.ts'
+import { type Change, type Entries, type PeerCall, reopenedCalls, type Revocations, serviceOfMember, withChanges } from './revocations.ts'
 import { withoutExport } from './unshare.ts'
 
 /** The removal of a sameness group's member can also revoke a caller of this cluster. Its `peer` is empty. */
@@ -62,7 +53,7 @@ class Draft {
 
   constructor(before: Entries, given: readonly Change[]) {
     this.before = before
-    this.#changes = new Map(given.map(each => [changeKey(each), each]))
+    this.#changes = new Map(given.map(each => [entryKey(each), each]))
   }
 
   get changes(): Change[] {
@@ -71,7 +62,7 @@ class Draft {
 
   /** Returns the written form of an entry after the changes. */
   get: EntrySet['get'] = (kind, name) => {
-    const change = this.#changes.get(changeKey({ kind, name }))
+    const change = this.#changes.get(entryKey({ kind, name }))
     return asWritten(change ? (change.entry as never) : this.before.get(kind, name))
   }
 
@@ -86,7 +77,7 @@ class Draft {
       entry.kind === 'service-intentions'
         ? entry.sources.length === 0
         : entry.kind === 'exported-services' && entry.services.length === 0 && !entry.meta
-    this.#changes.set(changeKey(entry), { kind, name, entry: isEmpty ? undefined : withClaims(entry, claims) })
+    this.#changes.set(entryKey(entry), { kind, name, entry: isEmpty ? undefined : withClaims(entry, claims) })
   }
 }
 

@@ -13,7 +13,7 @@ import { nameKey } from '../names/service-name.ts'
 import { isExportedToPeer, namesExportedTo } from '../routing/exported.ts'
 import { expanded } from '../sharing/group-expansion.ts'
 import { membersOf } from '../sharing/share-members.ts'
-import type { EntryName, EntrySet } from '../validation/entry-set.ts'
+import { entryKey, type EntryName, type EntrySet } from '../validation/entry-set.ts'
 import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
 
 /** A peer's call to a local service (`share`), or a local call to a peer's service (`import`). A wildcard stands for all other names. */
@@ -65,7 +65,7 @@ export function marksFor(revocations: Revocations, peer: string): Mark[] {
   return [...new Set(['*', peer])].flatMap(each => revocations.get(each) ?? [])
 }
 
-/** Of two marks for the same call, the later one applies. */
+/** The most specific mark that covers the call decides. If two are equally specific, the later one in `marks` does. */
 export function isRevoked(marks: readonly Mark[], call: PeerCall): boolean {
   const covers = ({ kind, service, peer, caller }: Mark) =>
     kind === call.kind && [call.peer, '*'].includes(peer) && [call.caller, '*'].includes(caller) && coversService(service, call.service)
@@ -111,14 +111,10 @@ export function reopenedCalls(before: Entries, changes: readonly Change[], revoc
   )
 }
 
-export function changeKey({ kind, name }: EntryName): string {
-  return `${kind}/${nameKey(name)}`
-}
-
 export function withChanges(base: Entries, changes: readonly Change[]): Entries {
-  const changed = new Map(changes.map(each => [changeKey(each), each]))
+  const changed = new Map(changes.map(each => [entryKey(each), each]))
   function get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
-    const change = changed.get(changeKey({ kind, name }))
+    const change = changed.get(entryKey({ kind, name }))
     return expanded(change ? change.entry : base.get(kind, name), { partition: base.partition, get }) as EntryOf<K> | undefined
   }
   return { ...base, get, names: kind => [...base.names(kind), ...namesOf(changes, [kind])] }

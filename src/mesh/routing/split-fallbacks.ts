@@ -1,6 +1,6 @@
 /**
- * Finds the fallbacks: the splits that take over the calls of a split that cannot serve: those that lead to the same service, here or in a peer, and have a
- * weight. A split with a subset is a canary, and takes over nothing.
+ * Finds the fallbacks, which take over the calls of a split that cannot serve. A fallback leads to the same service, here or in a peer, and
+ * has a weight. A split with a subset is a canary, and takes over nothing.
  */
 import { scaledWeight } from '../config/routing-entry.ts'
 import { nameKey } from '../names/service-name.ts'

@@ -1,4 +1,4 @@
-/** What a connection pool needs from its owner. Every pool has a dialer. Only the pool of an upstream has a circuit and endpoint health. */
+/** The interfaces that a connection pool's owner implements. Every pool has a dialer. Only the pool of an upstream has a circuit and endpoint health. */
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import type { ConnectFailure } from '../http1/request-handler.ts'

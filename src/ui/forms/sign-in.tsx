@@ -30,7 +30,7 @@ export async function signOut(): Promise<void> {
   try {
     await api('POST', '/v1/acl/sign-out', undefined, scope)
   } catch (error) {
-    // These statuses mean that ACLs are off, or that the token is already invalid.
+    // 401 means that ACLs are off, and 403 that the token is already invalid.
     if (error instanceof Refusal && [401, 403].includes(error.status)) return
     const advice = 'If you used a link, sign in again and delete the earlier token that is marked "(web UI)".'
     openDialog(<SignInForm problem={`This browser is signed out, but its token may still be valid (${messageOf(error)}). ${advice}`} />)

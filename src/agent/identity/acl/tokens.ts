@@ -169,7 +169,7 @@ export class Tokens {
   async signIn(linkSecretId: string): Promise<AclToken> {
     const [link, owner] = [this.bySecret(linkSecretId), this.#ownerBySecret(linkSecretId)]
     if (!link?.signIn?.isLink) throw new MeshError('bad-request', 'this is not the token of a sign-in link; to get a link, run: isthmus ui')
-    // Of two concurrent uses, only one deletes the link.
+    // The deletion succeeds only once, so two concurrent uses of a link create only one session.
     if (!(await this.delete(link.accessorId))) throw unknownToken()
     return this.#createSignIn(owner, 'session')
   }

@@ -86,11 +86,11 @@ export interface WriteOutcome {
   steps: number
 }
 
-/** What a write of several entries would change in the present tables. */
+/** The changes that a write of several entries would make to the present tables. */
 interface Plan {
   /** The changes as their writer gave them. */
   requested: StoredChange[]
-  /** Those changes after the rule for revocations. */
+  /** The requested changes, edited so that they open no revoked call. */
   changes: StoredChange[]
   /** The changes of other entries that the rule or Kubernetes adds. They only close access. */
   added: StoredChange[]

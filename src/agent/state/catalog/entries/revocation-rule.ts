@@ -20,7 +20,7 @@ import { unchanged } from '../commit.ts'
 import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 
-/** What a command does to revocations. No other writer has an intent. */
+/** A command's change either revokes the calls that it closes, or lifts the revocations of those it opens. Other writers have no intent. */
 export type Intent = 'revokes' | 'lifts'
 
 export interface Ruling extends KeptClosed {

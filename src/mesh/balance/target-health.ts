@@ -23,6 +23,8 @@ export const moveLimits = {
   step: 0.02,
   /** A target is *left* while it keeps less than this fraction of its calls. */
   leftBelow: 0.5,
+  /** Calls leave a last resort only for a target whose failure rate is below this. */
+  lastResortRate: 0.25,
   /** A call that could not be repeated after a failure is a trial only if this many calls have passed over the target. */
   callsBetweenTrials: 15,
   /** The wait between trials starts again after this many consecutive successes. */
@@ -133,11 +135,11 @@ export class TargetHealth {
   #passedOver = 0
   #isTrialDue = false
 
-  /** Returns the health of a home that cannot be reached. It keeps no call, and gets no trial. */
-  static unreachable(): TargetHealth {
+  /** Returns the health of a home that keeps no call and gets no trial. Its calls move to a target that fails less than `failureRate`. */
+  static vacated(failureRate: number): TargetHealth {
     const health = new TargetHealth()
     health.kept = 0
-    health.#failureRate = Infinity
+    health.#failureRate = failureRate
     health.#trials.hold(0, Infinity)
     return health
   }

@@ -1,9 +1,9 @@
 /**
  * Lists the targets that a call may move to, and asks their `TargetHealth` which one gets it. A call may go to the failover targets of its
- * resolver and to those of its split's fallbacks, unless they cannot be reached or are known to deny it.
+ * resolver and to those of its split's fallbacks, unless they cannot be reached or are known to deny it. Last resorts come last.
  */
 import { isOutage } from '../../mesh/balance/call-result.ts'
-import { TargetHealth, type MovableCall, type Sample } from '../../mesh/balance/target-health.ts'
+import { moveLimits, TargetHealth, type MovableCall, type Sample } from '../../mesh/balance/target-health.ts'
 import { isDenial } from '../../mesh/plan/plan.ts'
 import { fallbacksOf, type ResolverPlan, type SplitPlan } from '../../mesh/routing/routing.ts'
 import type { Upstream } from '../upstream/upstream.ts'
@@ -35,7 +35,10 @@ export interface ResolverTargets {
   isPreferred(resolver: ResolverPlan): boolean
 }
 
-const unreachable = TargetHealth.unreachable()
+const unreachable = TargetHealth.vacated(Infinity)
+const lastResort = TargetHealth.vacated(moveLimits.lastResortRate)
+/** The call with the highest point is the first to move, and the last to return. */
+const firstToMove = 1 - Number.EPSILON
 /** The health of every target whose calls must not move. It gets no samples. */
 const pinned = new TargetHealth()
 const noOthers: readonly TargetHealth[] = []
@@ -58,12 +61,10 @@ export class CallMoves {
 
   /** Returns the target for the first attempt of a call, or undefined if the call stays at its home. */
   place(call: RoutedCall, nowMs: number): Candidate | undefined {
+    const relief = this.#leavesLastResort(call, nowMs) ? choose(lastResort, this.#regular(call, nowMs), call, nowMs) : undefined
+    if (relief) return relief
     const home = this.#homeOf(call.configured)
-    if (home.keptWithoutTrials === 1) return undefined
-    const candidates = this.#candidates(call)
-    const isRepeatable = call.isRepeatable && candidates.every(({ split }) => hasSameHead(split, call.configured.split))
-    const chosen = TargetHealth.choose(withHome(home, candidates), { point: call.point, isRepeatable }, nowMs)
-    return chosen === home ? undefined : candidates.find(({ health }) => health === chosen)
+    return home.keptWithoutTrials === 1 ? undefined : choose(home, this.#candidates(call), call, nowMs)
   }
 
   /** Returns a target whose calls succeed, for a call that has failed at `from` and at the targets in `tried`. */
@@ -93,13 +94,21 @@ export class CallMoves {
 
   /** If most calls of a leg leave their home, returns where they go, and the left targets that they pass over. */
   detour(configured: Leg): { to: Candidate; left: Candidate[] } | undefined {
+    const [call, nowMs] = [{ configured, admits: () => true, point: firstToMove }, performance.now()]
+    const relief = this.#leavesLastResort(call, nowMs) ? detourFrom(lastResort, this.#regular(call, nowMs)) : undefined
     const home = this.#homeOf(configured)
-    if (!home.isLeft) return undefined
-    const candidates = this.#candidates({ configured, admits: () => true })
-    // The call with the highest point is the first to move.
-    const chosen = TargetHealth.better(withHome(home, candidates), 1 - Number.EPSILON)
-    const at = candidates.findIndex(({ health }) => health === chosen)
-    return at < 0 ? undefined : { to: candidates[at]!, left: candidates.slice(0, at).filter(({ health }) => health.isLeft) }
+    return relief ?? (home.isLeft ? detourFrom(home, this.#candidates(call)) : undefined)
+  }
+
+  #leavesLastResort(call: Omit<RoutedCall, 'isRepeatable'>, nowMs: number): boolean {
+    const { resolver } = call.configured
+    const home = this.#resolvers.target(resolver)
+    return home?.lastResort.isActive === true && !this.#isDenied(resolver) && home.lastResort.appliesTo(call.point, nowMs)
+  }
+
+  /** Lists the candidates that are no last resort for the call. */
+  #regular(call: Omit<RoutedCall, 'isRepeatable'>, nowMs: number): Candidate[] {
+    return this.#candidates(call).filter(({ upstream }) => !upstream.lastResort.appliesTo(call.point, nowMs))
   }
 
   #homeOf({ split, resolver }: Leg): TargetHealth {
@@ -128,8 +137,25 @@ export class CallMoves {
         found.set(upstream, { split, resolver, upstream, health: this.healthOf(upstream) })
       }
     }
-    return [...found.values()]
+    return [...found.values()].sort((a, b) => rankOf(a.upstream) - rankOf(b.upstream))
   }
+}
+
+/** Sorts last resorts behind the other targets. */
+function rankOf({ plan }: Upstream): number {
+  return plan.resource.lastResort === undefined ? 0 : 1
+}
+
+function choose(home: TargetHealth, candidates: readonly Candidate[], call: RoutedCall, nowMs: number): Candidate | undefined {
+  const isRepeatable = call.isRepeatable && candidates.every(({ split }) => hasSameHead(split, call.configured.split))
+  const chosen = TargetHealth.choose(withHome(home, candidates), { point: call.point, isRepeatable }, nowMs)
+  return chosen === home ? undefined : candidates.find(({ health }) => health === chosen)
+}
+
+function detourFrom(home: TargetHealth, candidates: readonly Candidate[]): { to: Candidate; left: Candidate[] } | undefined {
+  const chosen = TargetHealth.better(withHome(home, candidates), firstToMove)
+  const at = candidates.findIndex(({ health }) => health === chosen)
+  return at < 0 ? undefined : { to: candidates[at]!, left: candidates.slice(0, at).filter(({ health }) => health.isLeft) }
 }
 
 const newHealth = () => new TargetHealth()

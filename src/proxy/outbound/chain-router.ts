@@ -8,7 +8,7 @@ import type { TargetHealth } from '../../mesh/balance/target-health.ts'
 import { targetName } from '../../mesh/explain/why-route.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import { shown } from '../../mesh/names/service-name.ts'
-import type { ChainPlan } from '../../mesh/plan/plan.ts'
+import { isDenial, type ChainPlan } from '../../mesh/plan/plan.ts'
 import { avoidanceCauses } from '../../mesh/failures/avoidance.ts'
 import { chooseSplit, route, type ResolverPlan } from '../../mesh/routing/routing.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
@@ -96,8 +96,13 @@ export class ChainRouter implements Router, ResolverTargets, Watched {
     return this.#resolvers.get(name)?.state.current === 0
   }
 
-  failover({ name }: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined {
-    return this.#resolvers.get(name)?.targets.find(each => each?.reaches === true && !tried.has(each))
+  tcpTarget(plan: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined {
+    const home = tried.size === 0 ? this.target(plan) : undefined
+    if (home !== undefined && (!home.lastResort.isActive || isDenial(home.plan))) return home
+    const { targets = [] } = this.#resolvers.get(plan.name) ?? {}
+    const open = targets.filter((each): each is Upstream => each?.reaches === true && !tried.has(each))
+    const [point, nowMs] = [Math.random(), performance.now()]
+    return open.find(each => !isDenial(each.plan) && !each.lastResort.appliesTo(point, nowMs)) ?? home ?? open[0]
   }
 
   close(): void {

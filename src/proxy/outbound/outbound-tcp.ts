@@ -156,12 +156,9 @@ async function dialFirstTarget(socket: ClientSocket, router: Router, record: Req
   const routed = router.route(noRequest)
   const tried = new Set<Upstream>()
   const affinity: Affinity = { hash: undefined, setCookie: '' }
-  let upstream = routed && router.target(routed.resolver)
   for (;;) {
-    if (upstream === undefined) {
-      upstream = routed && router.failover(routed.resolver, tried)
-      if (upstream === undefined) return undefined
-    }
+    const upstream = routed && router.tcpTarget(routed.resolver, tried)
+    if (upstream === undefined) return undefined
     tried.add(upstream)
     upstream.plan.hash?.of(noRequest, socket.remoteAddress ?? '', affinity)
     const dialled = await upstream.connectTcp(affinity.hash)
@@ -171,6 +168,5 @@ async function dialFirstTarget(socket: ClientSocket, router: Router, record: Req
     if (dialled.ok) return { dialled, upstream }
     record.cause = dialled.failure === overflow ? atLimit : upstream.unreachedCause
     if (dialled.failure === overflow) return undefined
-    upstream = undefined
   }
 }

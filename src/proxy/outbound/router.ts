@@ -16,8 +16,8 @@ export interface Router {
   route(facts: RouteFacts): Routed | undefined
   /** The target in use, by health checks and reachability. */
   target(resolver: ResolverPlan): Upstream | undefined
-  /** The next reachable target for a TCP connection, in order of preference, that was not tried yet. */
-  failover(resolver: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined
+  /** The target for a TCP connection that has failed at the targets in `tried`. */
+  tcpTarget(resolver: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined
   /** Moves requests to other targets and splits. Absent if the name has only one upstream. */
   readonly moves?: CallMoves
 }
@@ -26,7 +26,7 @@ const onlyResolver: ResolverPlan = { kind: 'resolver', entry: '', name: '', targ
 const onlyRoute: Routed = { route: plainRoute(onlyResolver), split: undefined, resolver: onlyResolver }
 
 /** The router for connections whose upstream has left the plan. Their requests are answered 503. */
-export const noRouter: Router = { maxRequests: 0, route: () => onlyRoute, target: () => undefined, failover: () => undefined }
+export const noRouter: Router = { maxRequests: 0, route: () => onlyRoute, target: () => undefined, tcpTarget: () => undefined }
 
 /** Routes to a single upstream, for names without a discovery chain. */
 export class SingleRoute implements Router {
@@ -48,8 +48,8 @@ export class SingleRoute implements Router {
     return this.#upstream.use()
   }
 
-  failover(): undefined {
-    return undefined
+  tcpTarget(_resolver: ResolverPlan, tried: ReadonlySet<Upstream>): Upstream | undefined {
+    return tried.size === 0 ? this.target() : undefined
   }
 }
 

@@ -9,6 +9,7 @@ import type { Dialed, DialFailure } from '../../lib/dial/connect.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { isHttp2 } from '../../mesh/config/protocol.ts'
 import { hasNewRestart } from '../../mesh/catalog/gateway-restarts.ts'
+import { LastResort } from '../../mesh/balance/last-resort.ts'
 import { Rebalance } from '../../mesh/balance/rebalance.ts'
 import type { RequestAttempts } from '../../mesh/balance/request-attempts.ts'
 import { shown } from '../../mesh/names/service-name.ts'
@@ -65,6 +66,7 @@ const gatewayTimers = new TimerWheel(undefined, 250)
 
 export class Upstream {
   readonly limits: UpstreamLimits
+  readonly lastResort = new LastResort()
   readonly #dialer: UpstreamDialer
   /** Decides which connections are replaced because there are more instances behind gateways that choose among them. */
   readonly #rebalance = new Rebalance()
@@ -93,6 +95,7 @@ export class Upstream {
   constructor(plan: UpstreamPlan, identity: ProxyIdentity, parts: UpstreamParts) {
     const { metrics, logger, http2Limits } = parts
     this.#plan = plan
+    this.lastResort.update(plan.resource.lastResort, performance.now())
     const { name } = plan
     this.limits = new UpstreamLimits(plan, metrics, logger)
     const { outlier } = this.limits
@@ -199,6 +202,7 @@ export class Upstream {
     if (key !== this.#dialer.key) this.#pool.setKey(this.#dialer.key)
     if (samePlan) return
     this.#addresses = undefined
+    this.lastResort.update(plan.resource.lastResort, performance.now())
     this.#showTier()
     this.#followInstances()
     this.#pool.update((socket, endpoint) => this.verdict(socket, endpoint))

@@ -1,0 +1,37 @@
+/**
+ * A last resort is a healthy target that gets a call only if no other target can serve it. The agent names the cause in the target's
+ * upstream resource. When a drain ends, the target gets its calls back gradually, because its caches and connections are cold.
+ */
+
+export const lastResortCauses = {
+  drained: 'it is drained',
+  stopping: 'its last gateway or instance is stopping',
+  denies: 'its intentions deny the caller',
+} as const
+export type LastResortCause = keyof typeof lastResortCauses
+
+export const lastResortLimits = { returnMs: 30_000 }
+
+export class LastResort {
+  #cause: string | undefined
+  /** Set while the calls return after a drain. */
+  #returningSinceMs: number | undefined
+
+  update(cause: string | undefined, nowMs: number): void {
+    if (this.#cause === 'drained' && cause !== 'drained') this.#returningSinceMs = nowMs
+    this.#cause = cause
+  }
+
+  /** False if the target takes every call, so that the caller need not compute the call's point. */
+  get isActive(): boolean {
+    return this.#cause !== undefined || this.#returningSinceMs !== undefined
+  }
+
+  /** True if a call should go to another target. Calls with a lower `point` in [0, 1) return first. */
+  appliesTo(point: number, nowMs: number): boolean {
+    if (this.#cause !== undefined) return true
+    const returned = (nowMs - (this.#returningSinceMs ?? -Infinity)) / lastResortLimits.returnMs
+    if (returned >= 1) this.#returningSinceMs = undefined
+    return point >= returned
+  }
+}

@@ -187,6 +187,12 @@ const table: Row[] = [
     why: 'changes access, and reports the effect; knows no HTTP',
   },
   {
+    at: 'src/agent/operations/drain',
+    src: [...everyMesh, 'src/wire', 'src/agent/state/catalog', 'src/agent/mesh/snapshots', 'src/agent/mesh/traffic'],
+    packages: [],
+    why: 'reads the catalog and the reports of proxies',
+  },
+  {
     at: 'src/agent/operations/notify',
     src: [...everyMesh, 'src/agent/state/store', 'src/agent/state/catalog', 'src/agent/nodes/servers', 'src/wire'],
     packages: ['node:*'],
@@ -216,6 +222,7 @@ const table: Row[] = [
       'src/agent/state/kv',
       'src/agent/operations/observed',
       'src/agent/operations/access',
+      'src/agent/operations/drain',
     ],
     packages: ['node:*', 'find-my-way', 'zod', 'prom-client'],
     why: 'a server: does not know the other servers, nor the store',
@@ -433,7 +440,7 @@ const layers = {
   'src/agent/nodes': 'local servers agentless',
   'src/agent/identity': 'acl ca',
   'src/agent/mesh': 'dns peering members sharing snapshots traffic',
-  'src/agent/operations': 'apps diagnostics observed apply access notify',
+  'src/agent/operations': 'apps diagnostics observed apply access notify drain',
   'src/agent/apis': 'tls grpc xds http',
   'src/agent/wiring': 'self telemetry data cluster partitions listeners .',
   'src/proxy':

@@ -137,6 +137,7 @@ export const commands: readonly CommandGroup[] = [
     listed: ['whatif [options] [files...]', 'Show which calls would get a different result if config entries were written or deleted'],
     load: async () => (await import('./commands/diagnostics/whatif.ts')).registerWhatif,
   },
+  { names: ['drain'], load: async () => (await import('./commands/cluster/drain.ts')).registerDrain },
   { names: ['evict'], load: async () => (await import('./commands/cluster/evict.ts')).registerEvict },
   { names: ['partition'], load: async () => (await import('./commands/cluster/partition.ts')).registerPartition },
   { names: ['info'], load: async () => (await import('./commands/cluster/info.ts')).registerInfo },

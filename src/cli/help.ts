@@ -8,7 +8,7 @@ const tasks = {
   'Manage partners:': 'peering guest audit replace-keys',
   'Control traffic and access:': 'intention config connect acl login logout evict partition',
   'Observe and diagnose:': 'check debug top why tap load whatif catalog members monitor info',
-  'Operate:': 'snapshot operator validate reload maint leave force-leave tls keygen',
+  'Operate:': 'snapshot operator validate reload drain maint leave force-leave tls keygen',
   'Store and coordinate:': 'kv lock watch event',
 }
 

@@ -267,7 +267,7 @@ export abstract class ProxyBase implements RunningProxy {
   async beginDrain(limitMs: number, doors?: readonly Door[]): Promise<number> {
     if (!this.#isSole) return limitMs
     const beganMs = performance.now()
-    this.#draining = true
+    this.#beginStop()
     this.connections.drain(doors)
     this.startDrain()
     const isBusy = this.watchConnections(doors)
@@ -288,6 +288,12 @@ export abstract class ProxyBase implements RunningProxy {
     return this.connections.watchCurrent(doors)
   }
 
+  #beginStop(): void {
+    this.#draining = true
+    // After a hot restart, the registration belongs to the successor.
+    if (!this.#handedOver) this.control.announceStop()
+  }
+
   get #isSole(): boolean {
     return this.leavesUnannounced || this.self?.isSoleInstance === true
   }
@@ -295,7 +301,7 @@ export abstract class ProxyBase implements RunningProxy {
   /** Calls `stop` once clients have left or the accept period is over, then waits for the connections that are still open. */
   protected async stopAccepting(stop: () => void, limitMs: number, doors?: readonly Door[]): Promise<void> {
     const beganMs = performance.now()
-    this.#draining = true
+    this.#beginStop()
     const accepting = this.leavesUnannounced ? 0 : Math.min(limitMs * drainTimes.acceptFraction, drainTimes.acceptMs)
     await this.connections.whenIdle({ limitMs: accepting, quietMs: drainTimes.quietMs, doors })
     const isBusy = this.watchConnections(doors)

@@ -3,14 +3,12 @@
  * upstream resource. When a drain ends, the target gets its calls back gradually, because its caches and connections are cold.
  */
 
-export const lastResortCauses = {
-  drained: 'it is drained',
-  stopping: 'its last gateway or instance is stopping',
-  denies: 'its intentions deny the caller',
-} as const
-export type LastResortCause = keyof typeof lastResortCauses
+export const lastResortLimits = { returnMs: 30_000 } as const
 
-export const lastResortLimits = { returnMs: 30_000 }
+/** A denial is a decision, so a target that denies its own calls keeps them. It only takes none from the other last resorts. */
+export function givesUpOwnCalls(cause: string | undefined): boolean {
+  return cause !== undefined && cause !== 'denies'
+}
 
 export class LastResort {
   #cause: string | undefined
@@ -22,9 +20,9 @@ export class LastResort {
     this.#cause = cause
   }
 
-  /** False if the target takes every call, so that the caller need not compute the call's point. */
+  /** False if the target keeps all of its own calls. */
   get isActive(): boolean {
-    return this.#cause !== undefined || this.#returningSinceMs !== undefined
+    return this.#cause === undefined ? this.#returningSinceMs !== undefined : givesUpOwnCalls(this.#cause)
   }
 
   /** True if a call should go to another target. Calls with a lower `point` in [0, 1) return first. */

@@ -65,6 +65,7 @@ const rows = {
   'upstream-slow': { section: 'traffic', isSymptom: true, seenIn: 'calls' },
   'upstream-refusing': { section: 'traffic', seenIn: 'calls' },
   'calls-denied': { section: 'traffic', seenIn: 'calls' },
+  drained: { section: 'traffic' },
   'target-left': { section: 'traffic', affects: 'pair', seenIn: 'calls' },
   'instance-ejected': { section: 'traffic', affects: 'pair', seenIn: 'calls' },
   'upstream-failover': { section: 'traffic', seenIn: 'calls' },

@@ -6,6 +6,8 @@ import type { RetryLimits } from '../routing/balance-settings.ts'
 import type { CompiledChain } from '../routing/discovery-chain-compiler.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
 import { failoverLimits, firstTarget, followHealth } from '../balance/failover.ts'
+import { givesUpOwnCalls } from '../balance/last-resort.ts'
+import { avoidanceText } from '../failures/avoidance.ts'
 import { forwarded } from '../routing/forwarded.ts'
 import { isDenial, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
@@ -64,15 +66,19 @@ export function explainRoute(
   const choose = (split: SplitPlan) => chooseTarget(split.resolver, plan, upstreams, request)
   const serves = ({ order, current }: Chosen) => order[current]?.usable === true
   // The denial of a split's own target is a decision, so its calls stay.
-  const givesUpCalls = (chosen: Chosen) => (isDenial(chosen.plan) ? chosen.current > 0 : !serves(chosen))
+  const givesUpCalls = (chosen: Chosen) => (isDenial(chosen.plan) ? chosen.current > 0 : !serves(chosen) || isVacated(chosen.plan))
   for (const [i, split] of splits.entries()) {
     const fallbacks = split?.fallbacks && givesUpCalls(choose(split)) ? split.fallbacks.map(choose) : []
-    const serving = fallbacks.filter(each => serves(each) && !isDenial(each.plan)).map(each => each.name)
+    const open = fallbacks.filter(each => serves(each) && !isDenial(each.plan))
+    const regular = open.filter(each => !each.plan?.resource.lastResort)
+    const serving = (regular.length > 0 || (split && serves(choose(split))) ? regular : open).map(each => each.name)
     const details = fallbacks.filter(each => isDenial(each.plan)).map(each => `skips ${each.name} (${denialOf(each.plan)})`)
     const skipped = details.length > 0 && { details }
     if (split !== undefined && taken.next.kind === 'split' && serving.length > 0) {
       const step = splitStep(split, share(taken.next, i), undefined, from)
-      const text = `${step.text}, but ${choose(split).name} is unavailable, so they go to ${serving.join(', ')}`
+      const left = choose(split)
+      const state = serves(left) && isVacated(left.plan) ? `a last resort (${lastResortText(left.plan)})` : 'unavailable'
+      const text = `${step.text}, but ${left.name} is ${state}, so they go to ${serving.join(', ')}`
       steps.push({ ...step, state: 'warning', code: 'failed-over', text, ...skipped })
       continue
     }
@@ -149,7 +155,7 @@ function splitStep({ entry, via }: SplitPlan, percent: number, target: string | 
 }
 
 interface Chosen extends ReachedTarget {
-  order: { name: string; usable: boolean; denial: string | undefined }[]
+  order: { name: string; usable: boolean; denial: string | undefined; lastResort: string | undefined }[]
   current: number
 }
 
@@ -162,14 +168,26 @@ function chooseTarget(
 ): Chosen {
   const plans = targets.map(id => upstreams.get(resource.targets[id] ?? ''))
   const usable = plans.map(plan => plan !== undefined && plan.picker.size > 0)
-  const { current } = followHealth(firstTarget, usable, 0)
+  const home = followHealth(firstTarget, usable, 0).current
+  const regular = plans.findIndex((plan, i) => usable[i] && !isDenial(plan) && !plan!.resource.lastResort)
+  const current = isVacated(plans[home]) && !isDenial(plans[home]) && regular >= 0 ? regular : home
   const order = targets.map((id, i) => ({
     name: targetName(resource.chain, id),
     usable: usable[i]!,
     denial: denialOf(plans[i]),
+    lastResort: lastResortText(plans[i]),
   }))
   // In an incomplete chain, resolvers may have no targets.
   return { name: order[current]?.name ?? name, plan: plans[current], request, order, current }
+}
+
+function isVacated(plan: UpstreamPlan | undefined): boolean {
+  return givesUpOwnCalls(plan?.resource.lastResort)
+}
+
+function lastResortText(plan: UpstreamPlan | undefined): string | undefined {
+  const cause = plan?.resource.lastResort
+  return cause && avoidanceText(cause, undefined)
 }
 
 /** Says why the target would deny the caller, if that is known. */
@@ -179,9 +197,10 @@ function denialOf(plan: UpstreamPlan | undefined): string | undefined {
 
 function resolverStep({ entry, name }: ResolverPlan, { name: target, order, current, plan }: Chosen, from: From): WhyStep {
   const sources = entry === '' ? {} : { from: from(entry) }
-  const list = order.map(({ name: each, usable, denial }, i) => {
-    const role = i === current ? 'uses' : denial && !usable ? 'skips' : 'alternative:'
-    return `${role} ${each}${denial ? ` (${denial})` : usable ? '' : ' (unavailable)'}`
+  const list = order.map(({ name: each, usable, denial, lastResort }, i) => {
+    const role = i === current ? 'uses' : denial && !usable ? 'skips' : usable && lastResort ? 'last resort:' : 'alternative:'
+    const note = denial ?? (usable ? lastResort : 'unavailable')
+    return `${role} ${each}${note ? ` (${note})` : ''}`
   })
   const back = `after a failover, a proxy returns to a preferred target once that has been healthy for ${failoverLimits.failBackMs / 1000} s`
   const details = order.length > 1 ? { details: [...list, back] } : {}

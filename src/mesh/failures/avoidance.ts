@@ -1,3 +1,12 @@
+/** The reasons for which a target is a last resort (balance/last-resort.ts). */
+export const lastResortCauses = {
+  drained: 'it is drained',
+  stopping: 'its last gateway or instance is stopping',
+  denies: 'its intentions deny the caller',
+} as const
+
+export type LastResortCause = keyof typeof lastResortCauses
+
 /** The reasons for which a proxy ejects an instance or leaves a target, in the words of logs and problems. */
 export const avoidanceCauses = {
   unreachable: 'no connection can be opened',
@@ -6,6 +15,8 @@ export const avoidanceCauses = {
   errors: 'too many calls ended in 502, 503, 504, UNAVAILABLE or a reset',
   unanswered: 'it has stopped answering',
   unavailable: 'it has no healthy instance, or cannot be reached',
+  ...lastResortCauses,
+  returning: 'its drain has ended, and the calls return gradually',
 } as const
 
 export type AvoidanceCause = keyof typeof avoidanceCauses

@@ -105,6 +105,18 @@ export function route({ table, routes }: RoutingPlan, facts: RouteFacts): RouteP
   return index === noRoute ? undefined : routes[index]
 }
 
+/** A resolver, and the split that has led to it. */
+export interface Leg {
+  split: SplitPlan | undefined
+  resolver: ResolverPlan
+}
+
+export function legsOf({ routes }: RoutingPlan): Leg[] {
+  return routes.flatMap(({ next }): Leg[] =>
+    next.kind === 'split' ? next.splits.map(split => ({ split, resolver: split.resolver })) : [{ split: undefined, resolver: next }],
+  )
+}
+
 /** The split for a random number in [0, 1). */
 export function chooseSplit({ ends, total, splits }: SplitterPlan, point: number): SplitPlan {
   const at = point * total

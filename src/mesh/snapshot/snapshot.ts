@@ -277,7 +277,7 @@ export const UpstreamResource = z.object({
   shareEndParts: z.object({ cause: z.string(), next: z.string() }).optional(),
   /** Set while the peer exports the service, but offers no address for it. `expiresAt` is the expiry of the caller's share. */
   outage: z.object({ expiresAt: z.string().optional() }).optional(),
-  /** Why a chain uses this target only if no other one can serve the call: a `LastResortCause` (mesh/balance/last-resort.ts). */
+  /** Why a chain uses this target only if no other one can serve the call: a `LastResortCause` (mesh/failures/avoidance.ts). */
   lastResort: z.string().optional(),
   /** True for a shared app and for an imported port: by default, a response may take `longWaitMs` to begin. */
   waitsLong: z.boolean().optional(),

@@ -7,6 +7,7 @@ import { abortAfter } from '../../lib/time/abort.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
 import type { Logger } from '../../lib/log.ts'
+import { stopReports } from '../../mesh/routing/drain.ts'
 import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { PeerWay } from '../../mesh/peering/peer-way.ts'
 import { changedResources, compile, type Plan } from '../../mesh/plan/plan.ts'
@@ -76,6 +77,7 @@ export class Control {
   readonly #cache: ProxyCache | undefined
   /** The default cache for the certificate. Undefined if `cacheDir` is set, also to an empty string, which forbids storing anything. */
   readonly #ownCache: OwnCache | undefined
+  #stopReports: NodeJS.Timeout | undefined
   #nextAppCheckMs = 0
   readonly #abort = new AbortController()
   readonly #defaultCalls: DefaultCalls
@@ -272,6 +274,20 @@ export class Control {
     }
   }
 
+  /** Until the proxy closes, reports that it is stopping whenever it is the sole instance. Callers then prefer their other targets. */
+  announceStop(): void {
+    if (this.#stopReports !== undefined) return
+    const { proxyId, logger } = this.#options
+    const report = () => {
+      if (!this.plan?.self.isSoleInstance) return
+      this.#agent.put(internalApi.stopping(proxyId), {}, this.#abort.signal).catch((error: unknown) => {
+        logger.debug({ error: messageOf(error) }, 'failed to report to the agent that this proxy is stopping')
+      })
+    }
+    this.#stopReports = setInterval(report, stopReports.everyMs).unref()
+    report()
+  }
+
   /** Makes the agent check the app now, which it does whenever a proxy reports that it is ready. */
   requestAppCheck(): void {
     if (performance.now() < this.#nextAppCheckMs) return
@@ -303,6 +319,7 @@ export class Control {
   }
 
   close(): void {
+    clearInterval(this.#stopReports)
     this.#abort.abort()
     this.#cache?.merge()
     this.#expiring.close()

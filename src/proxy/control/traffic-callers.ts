@@ -42,13 +42,15 @@ export function callersBetween(before: CallerSample, after: CallerSample): { cal
   return callers.length === 0 ? {} : { callers: callers.slice(0, reportLimits.usage) }
 }
 
-function countsOf(usage: Usage): CallerCounts {
-  const { labels, byClass, buckets, connections, failedConnections, receivedBytes, sentBytes } = usage
+export function callerNames({ labels }: Usage): Pick<CallerCounts, 'service' | 'peer' | 'partition'> {
   const { caller, peer, caller_partition: partition } = labels
+  return { service: caller === '*' ? '' : caller, peer, ...(partition && { partition }) }
+}
+
+function countsOf(usage: Usage): CallerCounts {
+  const { byClass, buckets, connections, failedConnections, receivedBytes, sentBytes } = usage
   return {
-    service: caller === '*' ? '' : caller,
-    peer,
-    ...(partition && { partition }),
+    ...callerNames(usage),
     requests: requestsOf(usage),
     errors: byClass[0].count + byClass[5].count,
     clientErrors: byClass[4].count,

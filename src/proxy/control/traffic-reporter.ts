@@ -20,7 +20,7 @@ import { CallOutcomes } from './call-outcomes.ts'
 import { PeerCalls } from './peer-calls.ts'
 import { TrafficHistory } from './traffic-history.ts'
 import { countedBetween, isEmpty, takeSample, type TrafficSample } from './traffic-sample.ts'
-import { remainingIn } from './traffic-served.ts'
+import { openIn, remainingIn } from './traffic-served.ts'
 import { namesOf } from './traffic-targets.ts'
 import { UpstreamWarnings } from './upstream-warnings.ts'
 
@@ -143,6 +143,7 @@ export class TrafficReporter {
       ...(this.#options.kind === 'mesh-gateway' && { guests: guests.read(), reversePeers, unreachedMs: gauges.unreachedMs() }),
       ...(stalled.length > 0 && { stalled: stalled.slice(0, reportLimits.upstreams) }),
       ...remainingIn(this.#options.metrics),
+      ...openIn(this.#options.metrics),
       limits: limits.read(),
       outcomes: this.#outcomes.report(last.atMs),
       memoryBytes: this.#memoryBytes,

@@ -1,10 +1,11 @@
 /**
- * Samples the calls that peers have served, whichever name the app dialled, the targets and instances that calls avoid, and the connections
- * that remain at failover targets.
+ * Samples the calls that peers have served, whichever name the app dialled, the targets and instances that calls avoid, the open calls, and
+ * the connections that remain at failover targets.
  */
 import { names } from '../../mesh/snapshot/snapshot.ts'
 import { reportLimits, type Counts, type TrafficReport, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
 import type { Avoided, ProxyMetrics, ServedTallies } from '../telemetry/metrics.ts'
+import { callerNames } from './traffic-callers.ts'
 import { namesOf, shortened } from './traffic-targets.ts'
 
 /** `answered` is the number of TCP connections that got a response. */
@@ -57,6 +58,17 @@ export function avoidedBy(upstream: string, all: readonly Avoided[]): Pick<Upstr
       Object.assign(namesOf(names.of(target)), { name: shortened(name), endpoint: endpoint && shortened(endpoint), cause, nextTrialMs }),
     )
   return avoided.length === 0 ? {} : { avoided }
+}
+
+/** Returns the open calls, the largest numbers first. */
+export function openIn({ gauges, callers }: ProxyMetrics): Pick<TrafficReport, 'open'> {
+  const ofCallers = callers.read().map(usage => ({ side: 'caller' as const, ...callerNames(usage), count: usage.open }))
+  const atPeers = Array.from(gauges.openAtPeers.values(), read => {
+    const { count, ...target } = read()
+    return { side: 'upstream' as const, ...namesOf(names.of(target)), count }
+  })
+  const open = [...ofCallers, ...atPeers].filter(each => each.count > 0).sort((a, b) => b.count - a.count)
+  return open.length === 0 ? {} : { open: open.slice(0, reportLimits.usage) }
 }
 
 /** Returns the TCP connections that remain at failover targets, the largest numbers first. */

@@ -1,6 +1,6 @@
 /**
  * Attributes the traffic of one inbound connection to its caller, whose counters are looked up once. A mesh gateway that terminates TLS
- * sends the requests of many callers on one connection: there each request is attributed when it ends, with the bytes of its bodies.
+ * sends the requests of many callers on one connection: there each request is attributed separately, with the bytes of its bodies.
  */
 import { isOwnGateway } from '../../mesh/authorization/authorize.ts'
 import type { SidecarBinding } from '../control/binding.ts'
@@ -35,22 +35,31 @@ export class InboundMeter {
   /** Counts a TCP connection and its bytes. It counts as failed if its record has a failure cause or a denial when it closes. */
   countConnection(stream: MeteredStream, record: RequestRecord): void {
     this.#usage.connections += 1
+    this.#usage.open += 1
     this.countBytes(stream)
     stream.once('close', () => {
+      this.#usage.open -= 1
       if (record.hasFailed) this.#usage.failedConnections += 1
     })
   }
 
-  countRequest(outcome: Outcome, xfcc: string | undefined): void {
-    if (this.#isGateway) {
-      if (xfcc !== this.#xfcc) {
-        this.#xfcc = xfcc
-        this.#usage = this.#lookUp()
-      }
-      this.#usage.receivedBytes += outcome.requestBytes
-      this.#usage.sentBytes += outcome.responseBytes
+  /** Returns the counters of the request's caller, for `endRequest`. */
+  beginRequest(xfcc: string | undefined): Usage {
+    if (this.#isGateway && xfcc !== this.#xfcc) {
+      this.#xfcc = xfcc
+      this.#usage = this.#lookUp()
     }
-    recordRequest(this.#usage, outcome)
+    this.#usage.open += 1
+    return this.#usage
+  }
+
+  endRequest(usage: Usage, outcome: Outcome): void {
+    usage.open -= 1
+    if (this.#isGateway) {
+      usage.receivedBytes += outcome.requestBytes
+      usage.sentBytes += outcome.responseBytes
+    }
+    recordRequest(usage, outcome)
   }
 
   #lookUp(): Usage {

@@ -19,6 +19,7 @@ import { recordRequest, type DecisionLabel, type RequestTallies } from '../telem
 import { RequestRecord, type RecordedConnection } from '../telemetry/request-record.ts'
 import { appTimeoutCause, reportUnanswered, type AppDialer } from './app-dialer.ts'
 import type { InboundAuthorizer, RequestAuthorization } from './inbound-authorizer.ts'
+import type { Usage } from '../telemetry/caller-usage.ts'
 import type { InboundMeter } from './inbound-meter.ts'
 import type { ByCaller } from './app-pools.ts'
 import { asSent, type OutsideService } from './outside-service.ts'
@@ -67,6 +68,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   private rewritten: { host: string; asked: string } | undefined
   /** The Host that a plaintext caller sent, if the app serves TLS. */
   private plaintextHost: string | undefined
+  private usage: Usage | undefined
   private admitted: Admitted | undefined
   /** The connections for the caller of the current request. */
   protected pool: Pool
@@ -86,6 +88,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     record.begin(head, startedMs)
     const denied = authorizer.authorize(head, this) ?? this.enterQuotas(head)
     record.trace()
+    this.usage = this.options.meter.beginRequest(this.xfcc)
     const { self } = binding().plan
     attempts.begin(undefined, startedMs)
     attempts.timeoutMs = self.isLocalRequestTimeoutDefault ? undefined : self.localRequestTimeoutMs
@@ -176,7 +179,7 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     if (this.admitted !== undefined) this.options.quotas.leave(this.admitted)
     this.admitted = undefined
     recordRequest(requests[this.decision], outcome)
-    meter.countRequest(outcome, this.xfcc)
+    meter.endRequest(this.usage!, outcome)
     this.decision = 'none'
   }
 }

@@ -5,14 +5,8 @@
 import { isOutage } from '../../mesh/balance/call-result.ts'
 import { moveLimits, TargetHealth, type MovableCall, type Sample } from '../../mesh/balance/target-health.ts'
 import { isDenial } from '../../mesh/plan/plan.ts'
-import { fallbacksOf, type ResolverPlan, type SplitPlan } from '../../mesh/routing/routing.ts'
+import { fallbacksOf, type Leg, type ResolverPlan, type SplitPlan } from '../../mesh/routing/routing.ts'
 import type { Upstream } from '../upstream/upstream.ts'
-
-/** A resolver, and the split that has led to it. */
-export interface Leg {
-  split: SplitPlan | undefined
-  resolver: ResolverPlan
-}
 
 export interface Candidate extends Leg {
   upstream: Upstream

@@ -10,12 +10,12 @@ import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import { shown } from '../../mesh/names/service-name.ts'
 import { isDenial, type ChainPlan } from '../../mesh/plan/plan.ts'
 import { avoidanceCauses } from '../../mesh/failures/avoidance.ts'
-import { chooseSplit, route, type ResolverPlan } from '../../mesh/routing/routing.ts'
+import { chooseSplit, legsOf, route, type ResolverPlan } from '../../mesh/routing/routing.ts'
 import { sharedTimers, type Watched } from '../io/timer-wheel.ts'
 import type { Avoided, ProxyMetrics } from '../telemetry/metrics.ts'
 import { EndpointLog } from '../upstream/endpoint-log.ts'
 import type { Upstream } from '../upstream/upstream.ts'
-import { CallMoves, type Leg, type ResolverTargets } from './call-moves.ts'
+import { CallMoves, type ResolverTargets } from './call-moves.ts'
 import { maxRequestsOf, type Routed, type Router } from './router.ts'
 
 interface Resolver {
@@ -152,15 +152,14 @@ export class ChainRouter implements Router, ResolverTargets, Watched {
       const to = { service: target.service, peer: target.peer ?? '', partition }
       found.set(id, { upstream, target: to, name: targetName(resource.chain, id), cause, nextTrialMs })
     }
-    const legs = routing.routes.flatMap(({ next }): Leg[] =>
-      next.kind === 'split' ? next.splits.map(split => ({ split, resolver: split.resolver })) : [{ split: undefined, resolver: next }],
-    )
-    for (const leg of legs) {
+    const idOf = ({ name, targets }: ResolverPlan, of: Upstream) => targets[this.#resolvers.get(name)!.targets.indexOf(of)]!
+    for (const leg of legsOf(routing)) {
       const detour = this.moves.detour(leg)
       if (detour === undefined) continue
-      if (!this.target(leg.resolver)?.reaches) add(leg.resolver.targets[0]!, 'unavailable')
-      for (const { resolver, upstream: left, health } of detour.left)
-        add(resolver.targets[this.#resolvers.get(resolver.name)!.targets.indexOf(left)]!, causeOf(health), health.nextTrialMs(nowMs))
+      const home = this.target(leg.resolver)
+      if (!home?.reaches) add(leg.resolver.targets[0]!, 'unavailable')
+      else if (home.lastResort.isActive) add(idOf(leg.resolver, home), (home.plan.resource.lastResort ?? 'returning') as Avoided['cause'])
+      for (const { resolver, upstream: left, health } of detour.left) add(idOf(resolver, left), causeOf(health), health.nextTrialMs(nowMs))
     }
     return [...found.values()]
   }

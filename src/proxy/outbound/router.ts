@@ -1,8 +1,8 @@
 /** Chooses the upstream for each request: the single upstream of the name that the app called, or a target of that name's discovery chain. */
-import { plainRoute, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
+import { plainRoute, type Leg, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import type { Upstream } from '../upstream/upstream.ts'
-import type { CallMoves, Leg } from './call-moves.ts'
+import type { CallMoves } from './call-moves.ts'
 
 /** The route, split and resolver that apply to a request. */
 export interface Routed extends Leg {

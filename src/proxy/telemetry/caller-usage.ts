@@ -21,6 +21,8 @@ export interface Usage extends RequestTallies {
   failedConnections: number
   receivedBytes: number
   sentBytes: number
+  /** In-flight requests, or open TCP connections. */
+  open: number
 }
 
 export interface MeteredStream {
@@ -113,5 +115,6 @@ function unused(labels: Usage['labels']): Usage {
     failedConnections: 0,
     receivedBytes: 0,
     sentBytes: 0,
+    open: 0,
   }
 }

@@ -141,6 +141,8 @@ export class ProxyMetrics {
     /** What each upstream and each router avoids. */
     avoided: new Map<object, () => Avoided[]>(),
     remainingTunnels: new Map<object, () => RemainingTunnels[]>(),
+    /** The in-flight requests and open TCP connections of each upstream that leads to a peer. */
+    openAtPeers: new Map<object, () => { service: string; peer: string; count: number }>(),
     /** The index of the locality tier in use, for each upstream. */
     locality: new Map<string, () => number>(),
     /** The number of usable reverse sessions with each peer. */

@@ -112,6 +112,8 @@ export class Upstream {
     this.#probes = new Probes(outlier, address => this.#probe(address))
     metrics.gauges.ejected.set(name, () => this.limits.ejected)
     metrics.gauges.avoided.set(this, () => this.#ejectedInstances())
+    const { service, peer } = plan.resource
+    if (peer !== '') metrics.gauges.openAtPeers.set(this, () => ({ service, peer, count: this.#tcp ? this.tunnels : this.#pool.busyCount }))
     this.#gauges = metrics.gauges
     this.#metrics = metrics
     this.#showTier()
@@ -364,6 +366,7 @@ export class Upstream {
     for (const apply of this.#tunnels.values()) apply('close')
     this.#pool.close()
     this.#gauges.avoided.delete(this)
+    this.#gauges.openAtPeers.delete(this)
     if (!hasSuccessor) this.#releaseGauges()
   }
 

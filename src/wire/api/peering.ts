@@ -15,6 +15,7 @@ import type { ImportRequest, ImportResult, UnimportRequest } from '../sharing/im
 import type { AppRequest, AppRemoval, PortRequest, PortResult, PortRemoval } from '../sharing/apps.ts'
 import type { GuestList, GuestInstructions, GuestResult, SettingsConfirmation, ConvertRequest, ConvertResult } from '../sharing/guests.ts'
 import type { ApplyRequest, ApplyResult, HistoryReport, ImportEdit, DenialRemoval } from '../sharing/apply.ts'
+import type { DrainCalls, DrainedService, DrainJson, DrainRequest } from '../peering/drains.ts'
 import type { RecordJson, EmptyJson } from './json.ts'
 
 const shared = {
@@ -54,6 +55,10 @@ export interface PeeringApi {
   'DELETE /v1/isthmus/copies/*': { response: EmptyJson }
   'PUT /v1/isthmus/partners/*': { request: typeof PartnerUpdate; response: EmptyJson }
   'POST /v1/isthmus/offboard': { request: typeof OffboardRequest; response: Removal }
+  'GET /v1/isthmus/drains': { response: DrainJson[] }
+  'PUT /v1/isthmus/drains': { request: typeof DrainRequest; response: { Services: DrainedService[] } }
+  'DELETE /v1/isthmus/drains': { request: typeof DrainRequest; response: { WasDrained: boolean } }
+  'GET /v1/isthmus/drains/calls': { response: DrainCalls }
   'GET /v1/isthmus/status': { response: Status }
   'GET /v1/isthmus/shares': { response: ShareRow[] }
   'PUT /v1/isthmus/shares': { request: typeof ShareRequest; response: ShareResult }

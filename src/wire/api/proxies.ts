@@ -19,6 +19,7 @@ export interface ProxyApi {
   'PUT /v1/internal/isthmus/names/:proxy': { request: NameChange; response: EmptyJson }
   'PUT /v1/internal/isthmus/sign/:proxy': { request: typeof SignRequest; response: Wire<typeof SignResponse> }
   'PUT /v1/internal/isthmus/serving/:proxy': { response: EmptyJson }
+  'PUT /v1/internal/isthmus/stopping/:proxy': { response: EmptyJson }
   'PUT /v1/internal/isthmus/edge-key/:proxy': { request: typeof KeyRequest; response: Wire<typeof KeyResponse> }
   'PUT /v1/internal/isthmus/proxy-node/:node': { request: typeof ProxyNodeReport; response: EmptyJson }
   'PUT /v1/internal/isthmus/confirm/:ask/:process/:proxy': { response: EmptyJson }

@@ -46,6 +46,8 @@ export const internalApi = {
   sign: (proxyId: string) => `/v1/internal/isthmus/sign/${encodeURIComponent(proxyId)}`,
   /** PUT {} -> {}. The proxy accepts connections: run its checks now instead of at their next interval. */
   serving: (proxyId: string) => `/v1/internal/isthmus/serving/${encodeURIComponent(proxyId)}`,
+  /** PUT {} -> {}. The proxy is stopping, but still accepts calls. It repeats this report (mesh/routing/drain.ts). */
+  stopping: (proxyId: string) => `/v1/internal/isthmus/stopping/${encodeURIComponent(proxyId)}`,
   /** PUT {} -> {}. The process has applied everything up to the `sync` line whose `asks.confirm` is `ask`. */
   confirm: (ask: string, process: string, proxyId: string) =>
     `/v1/internal/isthmus/confirm/${[ask, process, proxyId].map(each => encodeURIComponent(each)).join('/')}`,

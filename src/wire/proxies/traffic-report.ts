@@ -231,6 +231,11 @@ export const TrafficReport = z.object({
     .array(z.object({ upstream: z.object(otherEnd), target: z.object(otherEnd), name, count }))
     .max(reportLimits.upstreams)
     .optional(),
+  /** In-flight requests and open TCP connections: those of each caller, and those to each service of a peer. */
+  open: z
+    .array(z.object({ side: z.enum(['caller', 'upstream']), ...otherEnd, count }))
+    .max(reportLimits.usage)
+    .optional(),
   /** The app, or the upstreams, that have begun no response for `ageMs` although requests wait. */
   stalled: z
     .array(z.object({ upstream: z.object(otherEnd).optional(), count, ageMs: count }))

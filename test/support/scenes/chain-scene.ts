@@ -26,7 +26,7 @@ export interface ChainScene {
   apps: Record<string, Server>
   sidecars: Record<string, RunningSidecar>
   /** Sends the discovery chain of `shop` to web's sidecar. */
-  tell(entries: object[], protocol?: string): void
+  tell(entries: object[], lastResorts?: Partial<Record<'v1' | 'v2' | 'west', string>>): void
   health(of: Record<string, boolean>): void
   port(): number
 }
@@ -74,13 +74,13 @@ export async function startChainScene(t: Test): Promise<ChainScene> {
       scene.east.tell('web-sidecar-proxy', [['endpoints', `shop#${version}`, endpoints]])
     }
   }
-  const tell: ChainScene['tell'] = entries => {
+  const tell: ChainScene['tell'] = (entries, lastResorts = {}) => {
     const chain = chainOf('shop', 'east', eastDomain, [http, ...entries])
     const targets = Object.fromEntries(Object.keys(chain.targets).map(id => [id, names.target('shop', id)]))
     scene.east.tell('web-sidecar-proxy', [
-      ['upstream', names.target('shop', target('v1')), local('v1')],
-      ['upstream', names.target('shop', target('v2')), local('v2')],
-      ['upstream', names.target('shop', inWest), peered],
+      ['upstream', names.target('shop', target('v1')), { ...local('v1'), lastResort: lastResorts.v1 }],
+      ['upstream', names.target('shop', target('v2')), { ...local('v2'), lastResort: lastResorts.v2 }],
+      ['upstream', names.target('shop', inWest), { ...peered, lastResort: lastResorts.west }],
       ['chain', 'shop', { protocol: 'http', listen: { address: '127.0.0.1', port: 0 }, chain, targets }],
     ])
   }

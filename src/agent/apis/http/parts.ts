@@ -38,6 +38,7 @@ import type { PartitionAccess } from '../../identity/acl/partition-access.ts'
 import type { PartitionRecords } from '../../state/catalog/partition-records.ts'
 import type { Holders } from '../../nodes/agentless/holders.ts'
 import type { OpenRestrictions } from '../../state/catalog/open-restrictions.ts'
+import type { Drains } from '../../state/catalog/drains.ts'
 import type { PortOwners } from '../../state/catalog/port-owners.ts'
 
 /** Facts about this agent that the API returns. */
@@ -132,6 +133,7 @@ export interface PartitionParts extends CommonParts {
   observations: Observations
   appliedFiles: AppliedFiles
   portOwners: PortOwners
+  drains: Drains
   openRestrictions: OpenRestrictions
   configEntries: ConfigEntries
   kv: KvStore

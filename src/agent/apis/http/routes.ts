@@ -34,6 +34,7 @@ import { sessionRoutes } from './endpoints/kv/session.ts'
 import { evictRoute } from './endpoints/operator/evict.ts'
 import { resolveRoute } from './endpoints/catalog/resolve.ts'
 import { importRoutes } from './endpoints/peering/imports.ts'
+import { drainRoutes } from './endpoints/peering/drains.ts'
 import { offboardRoute } from './endpoints/peering/offboard.ts'
 import { shareRoutes } from './endpoints/peering/shares.ts'
 import { snapshotRoutes } from './endpoints/operator/snapshot.ts'
@@ -67,6 +68,7 @@ export const routes: readonly Route[] = [
   ...appliedFileRoutes,
   ...guestRoutes,
   offboardRoute,
+  ...drainRoutes,
   ...importRoutes,
   resolveRoute,
   partnerStatusRoute,

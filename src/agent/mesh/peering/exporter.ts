@@ -19,6 +19,10 @@ import { PeeringServerAddresses, PeeringTrustBundle } from '../../../wire/gen/pe
 import { ExportedService, ExportedServiceList } from '../../../wire/gen/peerstream.ts'
 import { CheckServiceNode as WireInstance } from '../../../wire/gen/service.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
+import { areAllStopping, lastResortOf } from '../../state/catalog/drains.ts'
+import { readTogether, type ReadSet } from '../../state/catalog/tables/read-set.ts'
+import type { LastResortCause } from '../../../mesh/failures/avoidance.ts'
+import { isDrained, lastResortMeta } from '../../../mesh/routing/drain.ts'
 import { exportedChecks, servingInstances } from '../../state/catalog/liveness-check.ts'
 import { nameOwner } from '../../state/catalog/name-owner.ts'
 import type { Changed, Reading, Tables } from '../../state/catalog/tables/tables.ts'
@@ -35,7 +39,6 @@ import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
 import {
   isExportedToPeer,
-  isOwnTarget,
   leadsTo,
   passthroughTargets,
   servedElsewhereMeta,
@@ -60,7 +63,7 @@ interface Row {
   index: number
   /** Whether the service has ordinary instances, as opposed to proxies and gateways. */
   ordinary: boolean
-  /** Whether the service has a sidecar, a native instance or a discovery chain. */
+  /** Whether the service, or a local target of its chain, has a sidecar or a native instance. */
   mesh: boolean
   protocol: string
   chain: DiscoveryChain | undefined
@@ -69,6 +72,7 @@ interface Row {
   plain: readonly CheckServiceNode[]
   /** True if the name has no ordinary instance, and its chain leads to no healthy one. A peer cannot tell that from a working redirect. */
   isUnserved: boolean
+  lastResort: LastResortCause | undefined
 }
 
 /** The previous reading, and which of the topics it waited on have changed since. */
@@ -99,6 +103,7 @@ export class Exporter {
   /** Computing the terms reads the intentions of all peers, which would be too much for every digest. */
   #madeTerms = { from: [] as unknown[], json: '' }
   #gateways: Reading<readonly CheckServiceNode[]> = { value: [], index: 0, topics: [] }
+  #areGatewaysStopping = false
   readonly #shared = new SharedNodeIds()
   /** Incremented when a node id starts or stops being used by several nodes (shared-node-ids.ts). */
   #sharings = 0
@@ -204,6 +209,7 @@ export class Exporter {
     const gateways = tables.gateways()
     this.#count(this.#gateways.value, note(gateways))
     this.#gateways = gateways
+    this.#areGatewaysStopping = note(readTogether(reads => areAllStopping(gateways.value, tables, reads)))
     // A new map, so that resources that are no longer exported are dropped.
     const made = new Map<string, Made>()
     this.#services = new Map()
@@ -301,9 +307,10 @@ export class Exporter {
       usable.some(each => each.isHealthy && !isSameName(each.service, name)) && plain.length > 0 && !plain.some(isHealthy)
     const mark = row.isUnserved ? unservedMeta : isServedElsewhere ? servedElsewhereMeta : undefined
     const keyed = chain && this.extensions?.instances ? JSON.stringify(exportedInstances(chain, peer, tables)) : undefined
-    const from = [this.#gateways.index, this.#sharings, protocol, mark, keyed, ...others]
+    const lastResort = row.lastResort ?? (this.#areGatewaysStopping ? 'stopping' : undefined)
+    const from = [this.#gateways.index, this.#sharings, protocol, mark, lastResort, keyed, ...others]
     return this.#make(into, `virtual ${name}`, from, () => {
-      const proxies = this.#synthetic(row, others, mark)
+      const proxies = this.#synthetic(row, others, { ...(mark && { [mark]: 'true' }), ...(lastResort && { [lastResortMeta]: lastResort }) })
       const [first] = proxies
       if (first && keyed) first.Service = withKeyedInstances(first.Service!, keyed)
       return encodeNodes(proxies)
@@ -341,18 +348,21 @@ export class Exporter {
       service: nameOwner(value).spelling ?? service,
       isHealthy: value.some(isHealthy),
     }))
-    const isLocal = compiled !== undefined && Object.values(compiled.targets).every(each => isOwnTarget(each, compiled))
+    const serving = behind.filter(({ value }) => servingInstances(value).healthy > 0).map(each => each.service)
+    const lastResort = readTogether(reads => lastResortOfName(name, serving, tables, reads))
+    const readings = [instances, connect, chain, lastResort, ...behind]
     return {
       name,
-      topics: [...new Set([instances, connect, chain, ...behind].flatMap(each => each.topics))],
-      index: Math.max(...[instances, connect, chain, ...behind].map(each => each.index)),
+      topics: [...new Set(readings.flatMap(each => each.topics))],
+      index: Math.max(...readings.map(each => each.index)),
       ordinary: plain.length > 0,
-      mesh: connect.value.length > 0 || (compiled !== undefined && compiled.default !== true),
+      mesh: [connect, ...behind].some(({ value }) => value.length > 0),
       protocol: compiled?.protocol ?? 'tcp',
       chain: compiled,
       targets: targets.filter(each => each.service !== name),
       plain,
-      isUnserved: plain.length === 0 && isLocal && behind.every(({ value }) => servingInstances(value).healthy === 0),
+      isUnserved: plain.length === 0 && compiled !== undefined && serving.length === 0,
+      lastResort: lastResort.value,
     }
   }
 
@@ -368,7 +378,7 @@ export class Exporter {
   }
 
   /** One virtual proxy instance for each local mesh gateway, in gateway order, with the gateway's address and health. */
-  #synthetic({ name, protocol }: Row, others: readonly string[], mark: string | undefined): WireInstance[] {
+  #synthetic({ name, protocol }: Row, others: readonly string[], meta: Record<string, string>): WireInstance[] {
     const { ca, datacenter, peer } = this.#options
     const partition = this.#options.tables.partitionName
     const gateways = this.#gateways.value
@@ -384,7 +394,7 @@ export class Exporter {
           ID: id,
           Service: name + sidecarSuffix,
           Address: service.address,
-          Meta: new Map(mark ? [[mark, 'true']] : []),
+          Meta: new Map(Object.entries(meta)),
           Port: service.port ?? 0,
           Weights: { Passing: service.weights.passing, Warning: service.weights.warning },
           Proxy: { DestinationServiceName: name, DestinationServiceID: `${name}-instance-${i}` },
@@ -409,6 +419,13 @@ export class Exporter {
       })
     })
   }
+}
+
+/** An exported name is a last resort if it is drained, or if all services that get its calls are last resorts. */
+function lastResortOfName(name: string, serving: readonly string[], tables: Tables, reads: ReadSet): LastResortCause | undefined {
+  if (isDrained(reads.read(tables.drain('')), name)) return 'drained'
+  const causes = serving.map(service => lastResortOf(service, '', tables, reads))
+  return causes.includes(undefined) ? undefined : causes[0]
 }
 
 function isHealthy({ checks }: CheckServiceNode): boolean {

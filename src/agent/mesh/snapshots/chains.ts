@@ -18,6 +18,7 @@ import { exportedChain } from '../../state/catalog/partition-exports.ts'
 import { closedTarget, exportedTarget, resolvedTarget } from './partition-targets.ts'
 import { clusterOf } from './place.ts'
 import { skipDenyingTargets } from './denying-targets.ts'
+import { markLastResorts } from './last-resorts.ts'
 
 export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
   const { upstream } = dialled
@@ -109,6 +110,7 @@ function addTargets(
     const resource = targetOf(target, chain, node, dialled, builder, context)
     if (resource !== undefined) resources.set(target.id, resource)
   }
+  markLastResorts(resources, dialled.proxy, builder, context)
   const served = skipDenyingTargets(withoutAbsentTargets(chain, resources), resources, dialled.proxy, builder, context)
   const targets: Record<string, string> = {}
   for (const [id, resource] of resources) {

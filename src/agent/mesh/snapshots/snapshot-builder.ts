@@ -37,6 +37,8 @@ export type SnapshotTables = Pick<
   | 'peerings'
   | 'externalNames'
   | 'suspensions'
+  | 'drain'
+  | 'stops'
   | 'pendingChanges'
   | 'trustBundle'
   | 'importedServices'

@@ -56,6 +56,8 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     peerings: () => tables.peerings(),
     externalNames: () => tables.externalNames(),
     suspensions: () => tables.suspensions(),
+    drain: peer => tables.drain(peer),
+    stops: service => tables.stops(service),
     pendingChanges: tables.pendingChanges,
     trustBundle: peer => tables.trustBundle(peer),
     importedServices: peer => tables.importedServices(peer),

@@ -143,7 +143,7 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
   return { services, peers: peers.map(row => ({ ...row, ...historySum(histories.filter(each => each.peer === row.peer)) })) }
 }
 
-function knownProxies(heard: readonly HeardProxies[]): Map<string, Known> {
+export function knownProxies(heard: readonly HeardProxies[]): Map<string, Known> {
   const known = new Map<string, Known>()
   const of = (proxy: string) => entryOf(known, proxy, (): Known => ({ reports: new Map(), follows: false }))
   for (const { reports, following, signed, refused = [], silent = [] } of heard) {

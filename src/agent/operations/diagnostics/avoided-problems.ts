@@ -1,22 +1,20 @@
 /** Reports the targets that callers have left, and the instances that they have ejected, with the cause and the next trial. */
 import { listed } from '../../../lib/text/listed.ts'
-import { avoidanceText } from '../../../mesh/failures/avoidance.ts'
+import { avoidanceText, type AvoidanceCause } from '../../../mesh/failures/avoidance.ts'
 import type { AvoidedTraffic, UpstreamTraffic } from '../../../mesh/diagnostics/traffic-summary.ts'
 import type { Found } from './problems.ts'
 
 const maxNamed = 3
+const planned: readonly string[] = ['drained', 'stopping', 'returning'] satisfies AvoidanceCause[]
 
 /** `between` names the calls, as in "from web to api". */
 export function* ofAvoided({ avoided = [], failovers = [] }: UpstreamTraffic, between: string): Generator<Found> {
   const instead = failovers.length > 0 ? `, and go to ${failovers.join(', ')}` : ''
   for (const { target, peer, cause, nextTrialSeconds } of avoided.filter(each => each.endpoint === undefined)) {
     const text = `Calls ${between} have left ${target} (${avoidanceText(cause, nextTrialSeconds)})${instead}.`
-    yield {
-      kind: 'target-left',
-      peer,
-      text,
-      advice: peer === '' ? 'Look at the app and at what it calls.' : `Tell the operator of ${peer}.`,
-    }
+    const advice = peer === '' ? 'Look at the app and at what it calls.' : `Tell the operator of ${peer}.`
+    if (planned.includes(cause)) yield { kind: 'upstream-failover', peer, text, advice: 'The calls return after the maintenance.' }
+    else yield { kind: 'target-left', peer, text, advice }
   }
   const ejected = avoided.filter(each => each.endpoint !== undefined)
   for (const instances of Map.groupBy(ejected, each => each.target).values()) {

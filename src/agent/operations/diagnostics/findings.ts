@@ -22,6 +22,7 @@ import { capabilityProblems } from './capability-problems.ts'
 import { dialsOurGateway, withoutConsequences } from './causes.ts'
 import { type EarlyTokens, clockProblems, earlyTokenProblems, peerClockProblems } from './clock-problems.ts'
 import { dormantProblems } from './dormant-entries.ts'
+import { drainProblems } from './drain-problems.ts'
 import { fileProblems } from './file-problems.ts'
 import { guestProblems } from './guest-problems.ts'
 import { downImports, importProblems } from './import-problems.ts'
@@ -84,6 +85,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
     ...(scene.heard.some(each => each.isReplaced) ? [replacedProblem] : []),
     ...clockProblems(scene, by),
     ...peerClockProblems(peerClocks, by),
+    ...drainProblems(scene.tables, by),
     ...dormantProblems(scene.tables, by),
     ...memberProblems(scene.tables, by),
     ...ofBackups,

@@ -103,6 +103,13 @@ export function meshMetrics(registry: Registry, options: MeshMetricsOptions): vo
       }),
   )
   gaugeByPartition(
+    'isthmus_drained',
+    '1 for each drained service of this cluster (peer is empty) or of a peer. The service * stands for all.',
+    ['peer', 'service'],
+    ({ tables }) =>
+      tables.drains().value.flatMap(({ peer, services = ['*'] }) => services.map((service): Series => [{ peer, service }, 1])),
+  )
+  gaugeByPartition(
     'isthmus_mesh_sidecars',
     'Registered sidecars by state: down if a check of theirs or of their node is critical.',
     ['state'],

@@ -68,7 +68,7 @@ export class AuditLog {
  */
 function mayRead(by: Authorizer, { Kind, Name }: Pick<AuditRecord, 'Kind' | 'Name'>): boolean {
   if (isConfigEntryKind(Kind)) return mayReadEntry(by, Kind, Name)
-  if (Kind === 'suspension') return by.allows('mesh', 'read')
+  if (Kind === 'suspension' || Kind === 'drain') return by.allows('mesh', 'read')
   if (Kind === 'node') return by.allows('node', 'read', Name)
   return !Kind.startsWith('peer') || by.allows('peering', 'read')
 }

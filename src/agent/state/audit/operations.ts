@@ -18,6 +18,8 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/internal/isthmus/applied/import': 'import',
   'DELETE /v1/internal/isthmus/applied/denial': 'share',
   'DELETE /v1/isthmus/ports': 'unimport',
+  'PUT /v1/isthmus/drains': 'drain',
+  'DELETE /v1/isthmus/drains': 'drain --end',
   'POST /v1/isthmus/offboard': 'peering offboard',
   'POST /v1/isthmus/invitations': 'invite',
   'PUT /v1/isthmus/partners/*': 'peering update',

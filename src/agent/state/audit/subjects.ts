@@ -47,6 +47,7 @@ export const subjects: readonly Subject[] = [
     value: configEntry,
   })),
   { prefix: keys.suspension(''), kind: 'suspension', group: 'exports', value: only('services', 'since') },
+  { prefix: 'drain/', kind: 'drain', group: 'cluster', value: ({ services = ['*'] }) => ({ Services: services }) },
   {
     prefix: keys.peering(''),
     kind: 'peering',

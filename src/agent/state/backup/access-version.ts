@@ -9,6 +9,7 @@ const routinePrefixes = [
   'check/',
   'cluster/latest-backup',
   'cluster/partial-backup',
+  'drain/',
   'holder/',
   'imported',
   'kv/',
@@ -21,6 +22,7 @@ const routinePrefixes = [
   'pod/',
   'proxy-sightings/',
   'session',
+  'stop/',
   floorPrefix,
 ]
 

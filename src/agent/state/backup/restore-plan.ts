@@ -111,6 +111,9 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     if (isHistory(key)) return !present.has(key)
     // Ports that were used after the backup stay reserved.
     if (keyInPartition(key).startsWith(keys.portOwner(''))) return !present.has(key)
+    // A drain belongs to present maintenance. Only a server that replaces another one needs those of the backup.
+    if (keyInPartition(key).startsWith('drain/')) return !whole.isOfPast && !present.has(key)
+    if (keyInPartition(key).startsWith('stop/')) return false
     // Audit records are only added, and only by a caller who may also replace the CA.
     if (keyInPartition(key).startsWith(keys.audit(''))) return isTrusted && !whole.present.has(key)
     if (

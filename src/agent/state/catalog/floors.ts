@@ -92,6 +92,7 @@ const listed: ReadonlySet<string> = new Set([
   'cluster-ip',
   'external-name',
   'suspension',
+  'drain',
   'share-period',
   'pending',
   'history',

@@ -11,6 +11,9 @@ import { everyPartition, keyInPartition } from '../store/partition-store.ts'
 /** A lone surrogate, which cannot be encoded, becomes the replacement character instead of an exception. */
 const part = (text: string): string => encodeURIComponent(text.replace(/\p{Surrogate}/gu, '\ufffd'))
 
+/** Stands for this cluster in a key that otherwise names a peer. No peer can have this name. */
+export const thisCluster = '(local)'
+
 export const keys = {
   /** -> Node. */
   node: (node: string) => `node/${part(nameKey(node))}`,
@@ -77,6 +80,10 @@ export const keys = {
   externalName: (namespace: string, name: string) => `external-name/${part(namespace)}/${part(name)}`,
   /** -> Suspension: stops Kubernetes resources from exporting services to a peer. */
   suspension: (peer: string) => `suspension/${part(peer)}`,
+  /** -> Drain. `peer` is empty for this cluster. */
+  drain: (peer: string) => `drain/${part(peer || thisCluster)}`,
+  /** -> { node, proxyId }, with a lease: the proxy is stopping, but still accepts calls. `service` is the proxy's own name. */
+  stop: (service: string, node: string, proxyId: string) => `stop/${part(nameKey(service))}/${part(nameKey(node))}/${part(proxyId)}`,
   /** -> PendingChange, with its node. */
   pendingChange: (node: string, service: string) => `pending/${part(nameKey(node))}/${part(nameKey(service))}`,
   /** -> AppliedEntry. No table reads it. */

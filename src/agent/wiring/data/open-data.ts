@@ -41,6 +41,7 @@ import type { Store } from '../../state/store/store.ts'
 import { LeaderElection } from '../../state/store/leader-election.ts'
 import { Holders } from '../../nodes/agentless/holders.ts'
 import { OpenRestrictions } from '../../state/catalog/open-restrictions.ts'
+import { Drains } from '../../state/catalog/drains.ts'
 import { PortOwners } from '../../state/catalog/port-owners.ts'
 
 export interface DataOptions {
@@ -165,6 +166,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     appliedFiles: new AppliedFiles(store, tables),
     openRestrictions: new OpenRestrictions(store),
     portOwners: new PortOwners(store, tables),
+    drains: new Drains(store, tables),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),
     configEntries: new ConfigEntries({ store, tables, datacenter }),

@@ -300,9 +300,21 @@ void t.test(
     const gateway = `spiffe://${cluster.ca.trustDomain}/gateway/mesh/dc/dc1`
     t.same(spiffeIds('shop-sidecar-proxy'), [idOf('shop'), gateway, idOf('api')])
     t.same(spiffeIds('api-sidecar-proxy'), [idOf('api'), gateway])
-    t.same(spiffeIds('far-sidecar-proxy'), [idOf('far'), gateway], 'no peer is led on to a peer')
+    t.same(services.get('far-sidecar-proxy')?.Nodes, [], 'no peer is led on to a peer')
   },
 )
+
+void t.test('a name is exported without an address until this cluster has an instance for it', async t => {
+  const { cluster, read } = await scene(t)
+  await cluster.register('g', 'gw', 'mesh-gateway', 'passing', { kind: 'mesh-gateway' })
+  const Failover = { '*': { Targets: [{ Peer: 'north' }] } }
+  await cluster.configEntries.write(entryOf({ Kind: 'service-resolver', Name: 'api', Failover }))
+  await cluster.export({ api: ['shape'] })
+  const proxies = () => read().services.get('api-sidecar-proxy')?.Nodes.length
+  t.equal(proxies(), 0, 'a failover to another peer does not serve the callers of this one')
+  await cluster.register('n', 'api-1', 'api', 'passing', { connect: { native: true } })
+  t.equal(proxies(), 1)
+})
 
 void t.test('the topics of a reading cover every change of what it read', async t => {
   const { cluster, exporter } = await scene(t)

@@ -10,7 +10,7 @@ const kinds = {
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
     upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-held peer-misnamed peer-pending peer-silent share-down
-    share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-skipped file-waiting limit-reached restriction-open names-broken`),
+    share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-skipped file-waiting limit-reached restriction-open names-broken drained`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
   /** Their advice has no command, or one that changes nothing. */

@@ -54,6 +54,7 @@ const table = `
   calls-denied         proxy   call    posted
   target-left          proxy   call    posted
   instance-ejected     proxy   call    posted
+  drained              server  state   posted
   upstream-failover    proxy   call    posted
   connections-remain   proxy   report  posted
   certificate-expiring server  state   posted

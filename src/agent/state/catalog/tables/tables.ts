@@ -10,6 +10,7 @@ import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/con
 import { protocolOf } from '../../../../mesh/config/protocol.ts'
 import type { HealthCheck } from '../../../../mesh/catalog/check.ts'
 import type { History } from '../../../../mesh/apply/history.ts'
+import type { Drain } from '../../../../mesh/routing/drain.ts'
 import type { Suspension } from '../../../../mesh/sharing/suspension.ts'
 import type { ClusterIp, ExternalName, PodRanges, PodRecord, ServiceRoute, SharePeriod } from '../../../../mesh/catalog/kubernetes.ts'
 import { restartsOf } from '../../../../mesh/catalog/gateway-restarts.ts'
@@ -25,7 +26,8 @@ import { floorPrefix, type Compare, type Op, type WatchEvent } from '../../store
 import { ForeignTables } from './foreign-tables.ts'
 import { ImportedTable } from './imported-table.ts'
 import { InstancesTable } from './instances-table.ts'
-import { keys } from '../keys.ts'
+import { nameKey } from '../../../../mesh/names/service-name.ts'
+import { keys, thisCluster } from '../keys.ts'
 import { KvTable } from './kv-table.ts'
 import { ingressInstances } from '../entries/ingress-gateways.ts'
 import { withGateways } from '../entries/linked-services.ts'
@@ -88,6 +90,8 @@ export class Tables {
   readonly #podRanges: RecordTable<PodRanges>
   readonly #externalNames: RecordTable<ExternalName>
   readonly #suspensions: RecordTable<Suspension & { modifyIndex: number }>
+  readonly #drains: RecordTable<Drain & { modifyIndex: number }>
+  readonly #stops: RecordTable<{ node: string; proxyId: string }>
   readonly #sharePeriods: RecordTable<SharePeriod>
   readonly #partitions: RecordTable<Partition>
   /** The service that owns each virtual address. */
@@ -117,6 +121,8 @@ export class Tables {
     { prefix: 'pod-ranges/', apply: change => this.#podRanges.apply(change) },
     { prefix: 'external-name/', apply: change => this.#externalNames.apply(change) },
     { prefix: 'suspension/', apply: change => this.#suspensions.apply(change) },
+    { prefix: 'drain/', apply: change => this.#drains.apply(change) },
+    { prefix: 'stop/', apply: change => this.#stops.apply(change) },
     { prefix: 'share-period/', apply: change => this.#sharePeriods.apply(change) },
     { prefix: 'holder/', apply: change => this.holders.apply(change) },
     { prefix: 'history/', apply: change => this.histories.apply(change) },
@@ -170,6 +176,8 @@ export class Tables {
     this.#podRanges = new RecordTable(topics, 'pod-ranges')
     this.#externalNames = new RecordTable(topics, 'external-name')
     this.#suspensions = new RecordTable(topics, 'suspension')
+    this.#drains = new RecordTable(topics, 'drain')
+    this.#stops = new RecordTable(topics, 'stop', { grouped: true })
     this.#sharePeriods = new RecordTable(topics, 'share-period')
     this.holders = new RecordTable(topics, 'holder')
     this.histories = new RecordTable(topics, 'history')
@@ -508,6 +516,20 @@ export class Tables {
     return this.#suspensions.list()
   }
 
+  /** The drain of a peer, or of this cluster if `peer` is empty. */
+  drain(peer: string): Reading<(Drain & { modifyIndex: number }) | undefined> {
+    return this.#drains.get(peer || thisCluster)
+  }
+
+  drains(): Reading<Drain[]> {
+    return this.#drains.list()
+  }
+
+  /** The stopping proxies that are registered under this name. */
+  stops(proxyService: string): Reading<{ node: string; proxyId: string }[]> {
+    return this.#stops.list(nameKey(proxyService))
+  }
+
   sharePeriod(peer: string, service: string, caller: string): SharePeriod | undefined {
     return this.#sharePeriods.get(peer, service, caller).value
   }
@@ -620,6 +642,8 @@ export class Tables {
       this.#podRanges,
       this.#externalNames,
       this.#suspensions,
+      this.#drains,
+      this.#stops,
       this.pendingChanges,
       this.#sharePeriods,
       this.holders,

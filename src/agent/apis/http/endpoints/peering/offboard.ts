@@ -61,6 +61,7 @@ async function offboard(call: Call) {
       throw new MeshError('conflict', `the sameness group ${group.name} was changed at the same time; repeat the command`)
   await unshare(false)
   const { closed } = await unimport(false)
+  await agent.drains.end({ peer })
   await agent.peerings.freeName(peer)
   if (mesh && hasLimits && !(await agent.configEntries.write({ ...mesh, peerLimits }, mesh.modifyIndex, { isComplete: true })))
     throw new MeshError('conflict', 'the mesh entry was changed at the same time; repeat the command')

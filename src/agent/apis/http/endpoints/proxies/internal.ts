@@ -430,6 +430,14 @@ async function foundWay(call: Call) {
   return json({})
 }
 
+async function stopping(call: Call) {
+  const { proxyId, node } = proxyOf(call)
+  const proxy = call.unfiltered.serviceOf(node, proxyId)
+  if (!proxy) throw unknownProxy(call)
+  await call.agent.drains.noteStop(node, proxy)
+  return json({})
+}
+
 const maxServingMs = 2000
 
 /**
@@ -490,6 +498,16 @@ export const internalRoutes: Route[] = [
     body: 'bytes',
     what: 'a mesh gateway reports whether calls to a peer are direct or use reverse sessions',
     handler: foundWay,
+    takes: [proxyNode],
+    agentLocal: true,
+    relayed: true,
+    directOnly,
+  }),
+  route('PUT', '/v1/internal/isthmus/stopping/:proxy', {
+    scope: 'partition',
+    needs: permission('service', 'write', serviceOfProxy),
+    what: 'the last gateway or instance reports that it is stopping, and so becomes a last resort',
+    handler: stopping,
     takes: [proxyNode],
     agentLocal: true,
     relayed: true,

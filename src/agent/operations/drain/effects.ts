@@ -1,0 +1,91 @@
+/** Predicts which calls a drain moves. It knows the chains and the health of their targets, but not whether a target admits each caller. */
+import { compareText } from '../../../lib/collections/order.ts'
+import { isHttpLike } from '../../../mesh/config/protocol.ts'
+import { targetName } from '../../../mesh/explain/why-route.ts'
+import { nameKey, shown } from '../../../mesh/names/service-name.ts'
+import { hasEnded } from '../../../mesh/peering/peering.ts'
+import type { ChainTarget, DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
+import { isDrained, type DrainScope } from '../../../mesh/routing/drain.ts'
+import { consumersIn, isOwnTarget } from '../../../mesh/routing/exported.ts'
+import { compileRouting, legsOf } from '../../../mesh/routing/routing.ts'
+import type { DrainedService } from '../../../wire/peering/drains.ts'
+import { peerProtocol } from '../../mesh/snapshots/upstreams.ts'
+import { lastResortOf } from '../../state/catalog/drains.ts'
+import { subsetEndpoints, wanEndpoints } from '../../state/catalog/endpoints.ts'
+import { chainNames, readChain } from '../../state/catalog/entries/chains.ts'
+import { isDownAtPeer } from '../../state/catalog/imports/down-at-peer.ts'
+import { ReadSet } from '../../state/catalog/tables/read-set.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { obstacleOf, reasonTexts } from './reasons.ts'
+
+interface Cluster {
+  tables: Tables
+  datacenter: string
+  trustDomain: string
+}
+
+/** Lists the services with mesh instances that a drain of the whole cluster or peer would cover. */
+export function drainableServices(peer: string, tables: Tables): string[] {
+  const names = peer === '' ? [...tables.services().value.keys()] : tables.importedServices(peer).value.map(each => each.service)
+  return names.filter(name => tables.connectInstances(name, peer).value.length > 0)
+}
+
+export function effectsOf(scope: DrainScope, { tables, ...place }: Cluster): DrainedService[] {
+  const { peer } = scope
+  const services = drainableServices(peer, tables).filter(name => isDrained(scope, name))
+  const rows = new Map(services.map(name => [nameKey(name), rowOf(name, peer, tables)]))
+  for (const called of new Set([...services, ...chainNames(tables).value])) {
+    const compiled = readChain(tables, { service: called, localCaller: {}, ...place }).value
+    if (!compiled.ok) continue
+    const { chain } = compiled
+    const rowAt = (id: string) => (isAt(chain.targets[id]!, peer, chain) ? rows.get(nameKey(chain.targets[id]!.service)) : undefined)
+    const isUp = (id: string) => isHealthy(chain.targets[id]!, chain, tables)
+    const takesCalls = (id: string) => isUp(id) && !rowAt(id) && !isLastResort(chain.targets[id]!, chain, tables)
+    for (const { split, resolver } of legsOf(compileRouting(chain, []))) {
+      const home = resolver.targets.find(isUp)
+      const row = home === undefined || split?.weight === 0 ? undefined : rowAt(home)
+      if (row === undefined) continue
+      const failover = resolver.targets.find(takesCalls)
+      const others = failover ? [failover] : (split?.fallbacks ?? []).flatMap(each => each.resolver.targets.find(takesCalls) ?? [])
+      row.MovesTo = [...new Set([...row.MovesTo, ...others.map(id => targetName(chain, id))])]
+      if (others.length === 0 && !row.StaysFor.includes(called)) row.StaysFor.push(called)
+    }
+  }
+  return [...rows.values()].sort((a, b) => compareText(a.Service, b.Service))
+}
+
+function rowOf(service: string, peer: string, tables: Tables): DrainedService {
+  const consumers = peer === '' ? consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service) : []
+  const Peers = consumers.sort(compareText).flatMap(Peer => {
+    const peering = tables.peering(Peer).value
+    const obstacle = peering && obstacleOf(peering)
+    return peering && !hasEnded(peering) ? { Peer, Obstacle: obstacle && reasonTexts[obstacle] } : []
+  })
+  const protocol = peer === '' ? tables.protocol(service).value : peerProtocol(service, peer, tables)
+  return { Service: shown({ service, peer }), IsTcp: !isHttpLike(protocol), MovesTo: [], StaysFor: [], Peers }
+}
+
+function isAt(target: ChainTarget, peer: string, chain: DiscoveryChain): boolean {
+  return peer === '' ? isOwnTarget(target, chain) : target.peer?.toLowerCase() === peer
+}
+
+/** Reads the tables of the partition that knows the target. Returns undefined if the target cannot be called from here. */
+function readAt<T>(target: ChainTarget, chain: DiscoveryChain, tables: Tables, read: (tables: Tables, peer: string) => T): T | undefined {
+  if (target.peer !== undefined || isOwnTarget(target, chain)) return read(tables, target.peer?.toLowerCase() ?? '')
+  const foreign = tables.foreign(target.partition)
+  if (target.datacenter !== chain.datacenter || !foreign.exports(target.service).value) return undefined
+  return foreign.read(own => new ReadSet().reading(read(own, ''))).value
+}
+
+function isHealthy(target: ChainTarget, chain: DiscoveryChain, tables: Tables): boolean {
+  const found = readAt(target, chain, tables, (own, peer) => {
+    const proxies = own.connectInstances(target.service, peer).value
+    if (peer === '') return subsetEndpoints(proxies, target.subset)
+    return isDownAtPeer(own.instances(target.service, peer).value, proxies) ? undefined : wanEndpoints(proxies)
+  })
+  return found?.endpoints.some(each => each.healthy) === true
+}
+
+function isLastResort(target: ChainTarget, chain: DiscoveryChain, tables: Tables): boolean {
+  return readAt(target, chain, tables, (own, peer) => lastResortOf(target.service, peer, own, new ReadSet())) !== undefined
+}

@@ -1,0 +1,23 @@
+/** The reasons why calls still reach a drained service. */
+import { version } from '../../../lib/version.ts'
+import type { StoredPeering } from '../../../mesh/peering/peering.ts'
+import type { RemainingCalls } from '../../../wire/peering/drains.ts'
+
+export type Reason = RemainingCalls['Reason']
+
+export const reasonTexts: Readonly<Record<Reason, string>> = {
+  'no-alternative': 'no other healthy target admits these calls, or they name this one',
+  'open-connection': 'a connection or request from before the drain is still open',
+  consul: 'Consul does not follow drains',
+  envoy: 'Envoy does not follow drains',
+  guest: 'a guest has no other target',
+  'other-release': 'it runs another release of isthmus, which may not follow drains',
+  unmeasured: 'a proxy sends no traffic reports, so these calls cannot be measured',
+}
+
+/** Returns why a partner's callers may not follow a drain. */
+export function obstacleOf({ guest, peerVersion }: StoredPeering): Reason | undefined {
+  if (guest) return 'guest'
+  if (peerVersion === undefined) return 'consul'
+  return peerVersion.split('+')[0] === version ? undefined : 'other-release'
+}

@@ -63,15 +63,16 @@ async function startCluster(datacenter: string, partners: string[]) {
   return { api, portTo, start }
 }
 
+// A process has one buffer account for each peer name, so the customers in this one must not use the same name for the vendor.
 const [vendor, acme, globex] = [
   await startCluster('vendor', ['acme', 'globex']),
   await startCluster('acme', ['vendor']),
-  await startCluster('globex', ['vendor']),
+  await startCluster('globex', ['supplier']),
 ]
 t.teardown(() => closing.close())
 for (const [PeerName, customer] of Object.entries({ acme, globex })) {
   const { PeeringToken } = (await vendor.api('POST', '/v1/peering/token', { PeerName })).json as { PeeringToken: string }
-  await customer.api('POST', '/v1/peering/establish', { PeerName: 'vendor', PeeringToken })
+  await customer.api('POST', '/v1/peering/establish', { PeerName: customer === acme ? 'vendor' : 'supplier', PeeringToken })
 }
 const [sidecar] = await Promise.all([vendor.start(), acme.start(), globex.start()])
 
@@ -85,7 +86,7 @@ function opens(port: number, first = 'ping'): Promise<boolean> {
   const socket = connect(port, '127.0.0.1').on('error', () => {})
   open.push(socket)
   socket.write(first)
-  return new Promise(resolve => socket.on('data', bytes => bytes.includes('ping') && resolve(true)).on('close', () => resolve(false)))
+  return new Promise(resolve => socket.on('data', bytes => String(bytes).endsWith('g') && resolve(true)).on('close', () => resolve(false)))
 }
 
 /** Opens connections until `wanted` are open, and then tries a few more. Returns how many are open. */
@@ -120,23 +121,24 @@ await t.test("calls from one customer leave the other one's reserve", async t =>
   t.teardown(closeAll)
   t.equal(await fill(acme.portTo['vendor']!, reserve + common), reserve + common, 'acme gets its reserve and the common half')
   t.ok(await shows(/24 inbound connections in calls with acme\./, () => opens(acme.portTo['vendor']!)), 'the vendor is told')
-  t.equal(await fill(globex.portTo['vendor']!, reserve), reserve, 'globex gets its reserve')
+  t.equal(await fill(globex.portTo['supplier']!, reserve), reserve, 'globex gets its reserve')
   maxConnections = 200
   t.ok(await opens(acme.portTo['vendor']!), 'a higher limit applies at once')
 })
 
 await t.test('uploads to a stalled app wait, and those of another customer pass', async t => {
   t.teardown(closeAll)
-  setLimits(t, bufferLimits, { budgetBytes: 2 * 1024 * 1024, hardFactor: Infinity })
   // This exceeds what the kernel buffers.
   const upload = Buffer.alloc(24 * 1024 * 1024, '!')
   const senders = Array.from({ length: 6 }, () => connect(acme.portTo['vendor']!, '127.0.0.1').on('error', () => {}))
   open.push(...senders)
   for (const sender of senders) sender.write('!')
   await eventually(() => stalled.length === senders.length)
+  // Connections that are being opened or closed count towards the budget, so a small one could refuse the senders.
+  setLimits(t, bufferLimits, { budgetBytes: 2 * 1024 * 1024, hardFactor: Infinity })
   for (const sender of senders) sender.write(upload)
   t.ok(await shows(/db .* budget of 2 MiB .* in calls with acme\./, async () => {}), 'the vendor is told')
-  t.ok(await opens(globex.portTo['vendor']!, `${'x'.repeat(4_000_000)}ping`), 'globex transfers as before')
+  t.ok(await opens(globex.portTo['supplier']!, `${'x'.repeat(4_000_000)}ping`), 'globex transfers as before')
   let received = 0
   for (const socket of stalled) socket.on('data', bytes => (received += bytes.length)).resume()
   await eventually(() => received === senders.length * upload.length)

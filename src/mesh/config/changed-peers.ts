@@ -87,7 +87,11 @@ function isIntentions(value: unknown): value is ServiceIntentions {
   return kind === 'service-intentions' && Array.isArray(sources)
 }
 
+/** Every read of the exports asks for this, so each list of rows is checked only once. */
+const checkedRows = new WeakMap<ExportedServices['services'], boolean>()
+
 function isExports(value: unknown): value is ExportedServices {
   const { kind, services } = (value ?? {}) as Partial<ExportedServices>
-  return kind === 'exported-services' && Array.isArray(services) && services.every(row => Array.isArray(row?.consumers))
+  if (kind !== 'exported-services' || !Array.isArray(services)) return false
+  return checkedRows.getOrInsertComputed(services, rows => rows.every(row => Array.isArray(row?.consumers)))
 }

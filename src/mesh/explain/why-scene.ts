@@ -108,7 +108,8 @@ export interface WhyScene {
   /** Returns the sidecar of the called service. For a service without one, a terminating gateway that serves it takes that role. */
   calledSidecar(service: string): CalledSidecar | undefined
   links(service: string): readonly LinkFacts[]
-  gateways(): readonly { proxyId: string; isDown: boolean; plan: GatewayPlan }[]
+  /** Returns a healthy mesh gateway, with the part of its plan that serves this service to this peer. */
+  gateway(service: string, peer: string): { proxyId: string; plan: GatewayPlan } | 'missing' | 'down'
   /** Set if the caller is a guest, and a mesh gateway has reported that it has no usable server certificate for guests. */
   guestCertificateFailure?: { text: string; next: AdviceText; isExpired: boolean } | undefined
   health(service: string, peer: string, endpoint: Endpoint): string

@@ -432,14 +432,13 @@ class Explanation {
   #atGateway(isGuest: boolean): ReachedTarget[] {
     const { source, destination } = this.#question
     const sni = externalSni(destination.service, source.peer, this.#scene.trustDomain, this.#scene.partition)
-    const gateways = this.#scene.gateways()
+    const serving = this.#scene.gateway(destination.service, source.peer)
     const next = advised`start one with ${isthmus`gateway --address HOST:PORT`}, on an address that the peer can reach; any address will do if the peering was established here`
-    if (gateways.length === 0) {
+    if (serving === 'missing') {
       this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text: 'this cluster has no mesh gateway', next })
       return this.#passedThrough(undefined)
     }
-    const serving = gateways.find(each => !each.isDown)
-    if (serving === undefined) {
+    if (serving === 'down') {
       const text = 'no mesh gateway of this cluster is healthy'
       const next = advised`start one with ${isthmus`gateway --address HOST:PORT`}; if one is running, look at its health checks`
       this.#add({ step: 'gateway', state: 'failed', code: 'no-gateway', text, next })

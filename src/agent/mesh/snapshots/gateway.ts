@@ -50,7 +50,12 @@ export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder,
     exporters.length > 0 ||
     builder.part(part => part.read(tables.peerings()).length > 0) ||
     builder.part(part => carriesStreamsOfOthers(part, context))
-  const self = gatewaySelf(instance, dialsOthers, builder, context)
+  const unreachable = unreachableServices(builder, context)
+  const self = {
+    ...gatewaySelf(instance, builder, context),
+    ...(unreachable.length > 0 && { unreachable }),
+    ...(dialsOthers && hasLocalMode(builder, context) && { passesToPeers: true }),
+  }
   const routes = addOwnServices(instance, builder, context)
   builder.part(part => addServers(part, context))
   for (const partition of exporters) addImportedFrom(partition, builder, context)
@@ -64,15 +69,30 @@ export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder,
   )
 }
 
-/** Builds the gateway's own settings. `dialsOthers` is true if it has routes to peers, to other partitions, or to their peers. */
-function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: SnapshotBuilder, context: SnapshotContext): Self {
+/** Builds only the resources with which the gateway serves one exported service to one peer. `why` needs no more of a large plan. */
+export function addGatewayFor(
+  service: string,
+  peer: string,
+  instance: CheckServiceNode,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): void {
+  localRoots(builder, context)
+  const route = addExported(service, instance, builder, context)
+  const isLivePeer = !addGuest(peer, builder, context) && isLive(builder.read(context.tables.peering(peer)))
+  if (isLivePeer && route)
+    addExternalNames(peer, new Map([[nameKey(service), route]]), rootsOfPeer(peer, builder, context), builder, context)
+  const consumerExports = gatewayExports(isLivePeer ? [peer] : [], builder, context)
+  builder.add('self', instance.service.id, { ...gatewaySelf(instance, builder, context), ...(consumerExports && { consumerExports }) })
+}
+
+function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): Self {
   const { service } = instance
   const metrics = metricsSettings(
     service.proxy.config,
     builder.read(context.tables.configEntry('proxy-defaults', 'global'))?.config,
     isHostOfUp(instance.node.meta),
   )
-  const unreachable = unreachableServices(builder, context)
   const peerLimits = builder.read(context.tables.configEntry('mesh', 'mesh'))?.peerLimits
   const wanBind = service.proxy.config?.[wanBindKey]
   const wanPort = portOf(service.proxy.config?.[wanBindPortKey])
@@ -104,12 +124,10 @@ function gatewaySelf(instance: CheckServiceNode, dialsOthers: boolean, builder: 
     localRequestTimeoutMs: 15_000,
     isLocalRequestTimeoutDefault: true,
     ...(metrics && { metrics }),
-    ...(unreachable.length > 0 && { unreachable }),
     ...recordingOf(instance.service, builder, context),
     ...meshSettingsOf(builder, context),
     ...guestSettingsOf(builder, context),
     ...envoySettingsOf(instance, builder, context),
-    ...(dialsOthers && hasLocalMode(builder, context) && { passesToPeers: true }),
   }
 }
 
@@ -206,7 +224,7 @@ function addExported(
 
 /** Adds the external names for a peer, and the services that it exports. Returns false for a guest, and if the peering has ended. */
 function addPeer(peer: string, routes: ReadonlyMap<string, ExportedRoute>, builder: SnapshotBuilder, context: SnapshotContext): boolean {
-  const { tables, ca } = context
+  const { tables } = context
   if (builder.part(part => addGuest(peer, part, context))) return false
   const { isLivePeer, services } = builder.part(part => ({
     isLivePeer: isLive(part.read(tables.peering(peer))),
@@ -214,17 +232,26 @@ function addPeer(peer: string, routes: ReadonlyMap<string, ExportedRoute>, build
   }))
   if (services) addImported(peer, services, builder, context)
   if (!isLivePeer) return false
-  builder.part(part => {
-    const exported = readExportsTo(peer, part, context)
-    for (const { failovers, ...route } of exported.includes('*') ? routes.values() : exported.flatMap(name => routes.get(name) ?? [])) {
-      // Without the roots of a peer, a gateway that terminates TLS cannot verify its callers.
-      if (route.upstream !== undefined && !services) continue
-      const sni = externalSni(route.service, peer, ca.trustDomain, tables.partitionName)
-      const failover = failovers?.find(({ needs }) => exported.includes('*') || exported.includes(needs))
-      part.add('exported', sni, { sni, peer, ...route, ...failover?.route })
-    }
-  })
+  builder.part(part => addExternalNames(peer, routes, Boolean(services), part, context))
   return true
+}
+
+function addExternalNames(
+  peer: string,
+  routes: ReadonlyMap<string, ExportedRoute>,
+  hasRoots: boolean,
+  builder: SnapshotBuilder,
+  context: SnapshotContext,
+): void {
+  const { tables, ca } = context
+  const exported = readExportsTo(peer, builder, context)
+  for (const { failovers, ...route } of exported.includes('*') ? routes.values() : exported.flatMap(name => routes.get(name) ?? [])) {
+    // Without the roots of a peer, a gateway that terminates TLS cannot verify its callers.
+    if (route.upstream !== undefined && !hasRoots) continue
+    const sni = externalSni(route.service, peer, ca.trustDomain, tables.partitionName)
+    const failover = failovers?.find(({ needs }) => exported.includes('*') || exported.includes(needs))
+    builder.add('exported', sni, { sni, peer, ...route, ...failover?.route })
+  }
 }
 
 function addImported(peer: string, services: readonly string[], builder: SnapshotBuilder, context: SnapshotContext): void {

@@ -36,7 +36,7 @@ import { addEdgeGateway } from './edge-gateway.ts'
 import { podCheck } from '../../../mesh/catalog/kubernetes.ts'
 import { instanceName, isDown, servingStatus, wanEndpoints } from '../../state/catalog/endpoints.ts'
 import { consumersOf } from './exports.ts'
-import { addGateway } from './gateway.ts'
+import { addGatewayFor } from './gateway.ts'
 import { SnapshotBuilder, type SnapshotContext, type SnapshotTables } from './snapshot-builder.ts'
 import { hostWideOf } from './host-wide-names.ts'
 import { addSidecar, clientOnlyInstance } from './sidecar.ts'
@@ -112,7 +112,7 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     },
     calledSidecar: service => judgeOf(service, context),
     links: service => linksOf(service, context),
-    gateways: () => gatewaysOf(context),
+    gateway: (service, peer) => meshGatewayOf(service, peer, context),
     health: (service, peer, endpoint) => healthOf(service, peer, endpoint, context),
     certificates: pems => certificatesOf(pems),
   }
@@ -361,12 +361,12 @@ function linksOf(service: string, context: SnapshotContext): LinkFacts[] {
   })
 }
 
-function gatewaysOf(context: SnapshotContext): ReturnType<WhyScene['gateways']> {
-  return context.tables.gateways().value.map(each => ({
-    proxyId: each.service.id,
-    isDown: isDown(servingStatus(each)),
-    plan: compiled(each, addGateway, context).plan as GatewayPlan,
-  }))
+function meshGatewayOf(service: string, peer: string, context: SnapshotContext): ReturnType<WhyScene['gateway']> {
+  const all = context.tables.gateways().value
+  const serving = all.find(each => !isDown(servingStatus(each)))
+  if (serving === undefined) return all.length === 0 ? 'missing' : 'down'
+  const { plan } = compiled(serving, (...inputs) => addGatewayFor(service, peer, ...inputs), context)
+  return { proxyId: serving.service.id, plan: plan as GatewayPlan }
 }
 
 function peerFacts(name: string, { tables }: SnapshotContext, peerings: PeeringFacts): PeerFacts | undefined {

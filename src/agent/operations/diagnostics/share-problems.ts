@@ -96,10 +96,7 @@ const isOfService = ({ verdict, steps }: WhyReport) => {
   return verdict === 'unreachable' && !['peering', 'export', 'trust'].includes(failed?.step ?? '')
 }
 
-/**
- * Reports a service that no partner can reach. `why` compiles the gateway's whole plan, so it is asked once for all partners, and not at
- * all for a plain service with a healthy sidecar.
- */
+/** Reports a service that no partner can reach. `why` is asked once for all partners, and not for a plain service with a healthy sidecar. */
 function* ofService(rows: readonly ShareRow[], { scene: { tables }, explain }: Facts, by: Authorizer): Generator<Found> {
   const { Service: service, Caller, Peer } = rows.find(row => !tables.peering(row.Peer).value?.guest) ?? rows[0]!
   const instances = tables.connectInstances(service).value

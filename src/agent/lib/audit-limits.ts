@@ -3,7 +3,7 @@
 export const auditLimits = {
   /**
    * Retention limits for one group of records in one partition. Each server may exceed them by the fraction `slack` before it trims the
-   * group.
+   * group, and by the records of one request.
    */
   records: 2000,
   bytes: 2 * 1024 * 1024,

@@ -16,7 +16,7 @@ import { parseRecord } from '../store/large-records.ts'
 import { batches } from '../store/batches.ts'
 import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
 import type { StoreLayer } from '../store/store-layer.ts'
-import { storeLimits, type Compare, type Op, type Txn, type TxnResult } from '../store/store.ts'
+import { storeLimits, type Compare, type KeyOp, type Op, type Txn, type TxnResult } from '../store/store.ts'
 import { actingAs, currentActor, type Actor, type CommittedChange } from '../../lib/actor.ts'
 import { auditLimits } from '../../lib/audit-limits.ts'
 import { redacted } from './redact.ts'
@@ -33,7 +33,6 @@ export interface AuditWriterOptions {
 }
 
 type Write = (txn: Txn) => Promise<TxnResult>
-type KeyOp = Exclude<Op, { op: 'delete-prefix' }>
 type Put = Extract<Op, { op: 'put' }>
 type Values = Pick<AuditRecord, 'Before' | 'After' | 'Omitted'>
 type Change = Pick<AuditRecord, 'Action' | 'Kind' | 'Name'> & {
@@ -56,6 +55,8 @@ export class AuditWriter {
   #sequence = 0
   /** For each group's key prefix, the fraction of its retention limits that was written since it was last trimmed. */
   readonly #growth = new Map<string, number>()
+  /** The ID of each running request's first record. A request is identified by its actor's list of changes. */
+  readonly #firstIds = new WeakMap<object, string>()
   /**
    * Cache of peering names, by the key of the peering's secrets. A peering is never renamed, and finding its name in the store reads all
    * peerings.
@@ -89,7 +90,10 @@ export class AuditWriter {
       const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn, actor)
       const result = await write({ ...txn, compare: [...compare, ...guards], ops: [...txn.ops, ...records] })
       if (result.ok) actor?.changes?.push(...changes.map(each => each.stored))
-      if (result.ok) for (const record of records) await this.#trimIfDue(record, write)
+      if (result.ok && records[0]) {
+        const firstId = this.#firstIds.getOrInsert(actor?.changes ?? txn, records[0].key.split('/').at(-1)!)
+        for (const record of records) await this.#trimIfDue(record, firstId, write)
+      }
       if (result.ok || isSameJson(guards, await this.#revisions(unguarded))) return result
     }
   }
@@ -169,8 +173,11 @@ export class AuditWriter {
     })
   }
 
-  /** Deletes a group's oldest records once it has grown enough. Never throws, because the audited change is already stored. */
-  async #trimIfDue({ key, value }: Put, write: Write): Promise<void> {
+  /**
+   * Deletes a group's oldest records once it has grown enough. Records from `firstId` on stay, so that a large request does not displace
+   * its own. Never throws, because the audited change is already stored.
+   */
+  async #trimIfDue({ key, value }: Put, firstId: string, write: Write): Promise<void> {
     const { records, bytes, slack } = auditLimits
     const prefix = key.slice(0, key.lastIndexOf('/') + 1)
     const growth = (this.#growth.get(prefix) ?? slack) + Math.max(1 / records, value.length / bytes)
@@ -179,7 +186,9 @@ export class AuditWriter {
     try {
       const { entries } = await this.#options.store.list(prefix)
       let room: number = bytes
-      const surplus = entries.toReversed().filter((each, i) => (room -= each.value.length) < 0 || i >= records)
+      const surplus = entries
+        .toReversed()
+        .filter((each, i) => ((room -= each.value.length) < 0 || i >= records) && each.key < prefix + firstId)
       for (const ops of batches(surplus.map((each): Op => ({ op: 'delete', key: each.key })))) await write({ ops })
     } catch (error) {
       this.#options.logger.warn({ error: messageOf(error) }, 'failed to drop old audit records; a later change will retry')

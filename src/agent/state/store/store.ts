@@ -34,6 +34,8 @@ export type Op =
   | { op: 'delete'; key: string }
   | { op: 'delete-prefix'; prefix: string }
 
+export type KeyOp = Exclude<Op, { op: 'delete-prefix' }>
+
 export interface Txn {
   /** Conditions that must all hold; otherwise nothing is written. An early write cannot have range conditions. */
   compare?: readonly (Compare | CompareRange)[]

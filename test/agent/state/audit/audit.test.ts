@@ -165,6 +165,17 @@ t.test('a flood of logins drops only the oldest logins', async t => {
   t.equal(all.at(-1)!.Name, '29-99')
 })
 
+t.test('a write above the retention limit displaces older records, but none of its own', async t => {
+  const { ask, log } = await scene(t)
+  await ask('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'older' })
+  const Meta = Object.fromEntries(Array.from({ length: 50 }, (_, i) => [`k${i}`, 'v'.repeat(500)]))
+  const Entries = Array.from({ length: 120 }, (_, i) => ({ Kind: 'service-defaults', Name: `s${i}`, Meta }))
+  await ask('PUT', '/v1/isthmus/config', { Entries })
+  const records = await log('kind=service-defaults')
+  t.ok(JSON.stringify(records).length > auditLimits.bytes, 'the records exceed the limit')
+  t.same(new Set(records.map(each => each.Name)), new Set(Entries.map(each => each.Name)))
+})
+
 t.test('a large entry is reduced to what changed', async t => {
   const { ask, log } = await scene(t)
   const all = Array.from({ length: 2000 }, (_, i) => ({ Name: `s${i}`, Consumers: [{ Peer: 'east' }] }))

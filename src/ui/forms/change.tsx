@@ -47,13 +47,14 @@ function asWritten(before: Entry | null, entry: Entry): object {
 const pathOf = ({ Kind, Name }: Entry) =>
   fillPath('/v1/config/*', `${Kind}${/^\.\.?$/.test(Name) ? '%2F' : '/'}${encodeURIComponent(Name)}`)
 
-export async function preview(changes: Change[]): Promise<Previewed> {
+/** Set `Lifts` if a command's operation will store the changes, because that also opens revoked calls. */
+export async function preview(changes: Change[], options: { Lifts?: boolean } = {}): Promise<Previewed> {
   // Reject a new name with unprintable characters. The agent refuses them in a URL path, so the entry could not be deleted later.
   const unprintable = changes.find(({ before, after }) => !before && /[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/u.test(after?.Name ?? ''))
   if (unprintable) throw new Error(`The name of ${titleOf(unprintable)} has an invisible character. Type it again.`)
   const Write = changes.flatMap(({ before, after }) => (after ? { ...asWritten(before, after) } : []))
   const Delete = changes.flatMap(({ before, after }) => (before && !after ? { Kind: before.Kind, Name: before.Name } : []))
-  return { changes, answer: await api('POST', '/v1/isthmus/whatif', { Write, Delete }) }
+  return { changes, answer: await api('POST', '/v1/isthmus/whatif', { Write, Delete, ...options }) }
 }
 
 /** Saves the changes in order. The API has no transaction for config entries, so an error lists the entries that were already saved. */

@@ -15,7 +15,7 @@ type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
 async function previewImport(method: 'PUT' | 'DELETE', { Service, Peer, Caller }: Pair, host = '') {
   const target = `${Service}@${Peer}`
   const body = { Services: [target], Callers: [Caller], ...(host && { Hosts: [host] }) }
-  const { planned, save } = await dryRun(method, fields => api(method, '/v1/isthmus/imports', { ...body, ...fields }))
+  const { planned, save } = await dryRun(fields => api(method, '/v1/isthmus/imports', { ...body, ...fields }))
   const entries = planned.Entries as Entry[]
   if (entries.length === 0) throw new Error(`${target} is already ${method === 'PUT' ? 'imported' : 'withdrawn'} for ${Caller}.`)
   const changes = await Promise.all(entries.map(async after => ({ before: await readEntry(after.Kind, after.Name), after })))
@@ -24,7 +24,7 @@ async function previewImport(method: 'PUT' | 'DELETE', { Service, Peer, Caller }
     if (StillAllowed?.length) finish(`Saved, but a wider import still lets ${Caller} call ${target}`)
     else finish(`${method === 'PUT' ? 'Imported' : 'Unimported'} ${target}`)
   }
-  return { ...(await preview(changes)), commit }
+  return { ...(await preview(changes, { Lifts: true })), commit }
 }
 
 export const addImport = (given: Pair) => openDialog(<ImportForm {...given} />)

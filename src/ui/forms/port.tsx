@@ -11,7 +11,7 @@ import { Review } from './share.tsx'
 export const portCaller = 'host'
 
 async function preview(method: 'PUT' | 'DELETE', body: object, message: string) {
-  const { planned, save } = await dryRun(method, fields => api(method, '/v1/isthmus/ports', { ...body, ...fields }))
+  const { planned, save } = await dryRun(fields => api(method, '/v1/isthmus/ports', { ...body, ...fields }))
   return { ...planned, service: portCaller, save: () => save().then(() => finish(message)) }
 }
 

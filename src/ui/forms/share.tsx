@@ -38,7 +38,7 @@ interface Previewed extends ShareResult {
 
 async function preview(method: 'PUT' | 'DELETE', service: string, terms: object, app?: object): Promise<Previewed> {
   const subject = app ? { Name: service, ...app } : { Services: [service] }
-  const { planned, save } = await dryRun(method, fields => api(method, app ? appsPath : sharesPath, { ...subject, ...terms, ...fields }))
+  const { planned, save } = await dryRun(fields => api(method, app ? appsPath : sharesPath, { ...subject, ...terms, ...fields }))
   return {
     ...planned,
     service,

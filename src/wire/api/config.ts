@@ -10,6 +10,8 @@ import type { RecordJson, EmptyJson } from './json.ts'
 export const WhatIfRequest = z.object({
   write: z.array(z.record(z.string(), z.unknown())).default([]),
   delete: z.array(z.object({ kind: z.string(), name: z.string() })).default([]),
+  /** Previews the entries of `share` or `import`, which revocations do not restrict. */
+  lifts: z.boolean().optional(),
 })
 
 export const writeAllLimits = { entries: 10_000, bytes: 16 * 1024 * 1024 } as const

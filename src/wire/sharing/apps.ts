@@ -49,7 +49,7 @@ export const PortRequest = z.object({
 export type PortRequest = z.infer<typeof PortRequest>
 
 /** The body of a DELETE at `portsPath`. Empty `services` means all ports that lead to the peer. */
-export const PortRemoval = z.object({ peer: name, services: names, dryRun })
+export const PortRemoval = z.object({ peer: name, services: names, previewed: Previewed.optional(), dryRun })
 
 export interface PortResult extends Pick<ShareResult, 'Diff' | 'Changes' | 'Warnings' | 'Access'> {
   /** After a PUT: a line that says where the port leads. */

@@ -11,6 +11,8 @@ const shared = {
   callers: names.min(1).optional(),
   hosts: names.min(1).optional(),
   dryRun: z.boolean().optional(),
+  /** Only for the services of one peer, because each peer has its own transaction. */
+  previewed: Previewed.optional(),
 }
 
 export const ImportRequest = z.object({
@@ -19,8 +21,6 @@ export const ImportRequest = z.object({
   allowedOrigins: names.optional(),
   /** With `SERVICE@*`, imports from every peer. With `SERVICE@PEER` alone, ends that peer's exception. */
   allPeers: z.boolean().optional(),
-  /** Only for the services of one peer, because each peer has its own transaction. */
-  previewed: Previewed.optional(),
 })
 
 /** It names either `services` or `peers`. Without `callers` and `hosts`, all callers are withdrawn. */

@@ -13,7 +13,7 @@ export const sharesPath = '/v1/isthmus/shares'
 
 const names = z.array(z.string().min(1).max(256)).max(50).default([])
 
-/** The result of a dry run. A PUT that has it is refused with status 409 unless it makes exactly these changes. */
+/** The result of a dry run. With it, status 409 refuses a PUT unless it makes exactly these changes, and a DELETE if it makes others. */
 export const Previewed = z.object({
   /** The `Kind` of each of `Changes`, with its line of `Diff`. */
   changes: z.array(z.object({ kind: z.string(), line: z.string() })).default([]),
@@ -30,6 +30,8 @@ export const UnshareRequest = z.object({
   peers: names,
   /** Lifts the revocations of these callers instead. A caller of this cluster is then written `PARTITION/SERVICE`. */
   lift: z.boolean().optional(),
+  /** Not for `lift`. */
+  previewed: Previewed.optional(),
   dryRun: z.boolean().optional(),
 })
 export type UnshareRequest = z.output<typeof UnshareRequest>
@@ -44,7 +46,6 @@ export const ShareRequest = UnshareRequest.omit({ peers: true, lift: true }).ext
   replaceRequests: z.boolean().optional(),
   /** Refuses the request if one of its shares has ended, so that a change of terms cannot undo a concurrent revocation. */
   mustBeActive: z.boolean().optional(),
-  previewed: Previewed.optional(),
   members: names,
   hostHeader: z.string().optional(),
   forwardCerts: z.boolean().optional(),

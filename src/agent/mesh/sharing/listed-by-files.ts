@@ -23,6 +23,8 @@ interface Request {
   matches: (call: ListedCall) => boolean
   /** Throws unless the client may revoke the calls of this service. */
   review?: (service: string) => unknown
+  /** May throw to refuse the differences, before they are stored. */
+  reviewDifferences?: ((differences: Difference[]) => void) | undefined
   isDryRun: boolean | undefined
 }
 
@@ -35,7 +37,7 @@ const maxNotes = 10
 
 /** Call this before the change of the config entries, so that no run can open the item in between. */
 export async function revokeInFiles(
-  { matches, review, isDryRun }: Request,
+  { matches, review, reviewDifferences, isDryRun }: Request,
   { tables, appliedFiles }: { tables: Tables; appliedFiles?: AppliedFiles },
 ): Promise<RevokedInFiles> {
   if (!appliedFiles || currentActor()?.claimedFile) return { differences: [], notes: [] }
@@ -46,11 +48,12 @@ export async function revokeInFiles(
     const { kind, service, peer, caller } = call
     return { kind: 'ended', id: historyId(kind, service, peer), caller, stillOpen: openCallers(call, tables) }
   })
-  if (!isDryRun && events.length > 0) await appliedFiles.remember(events)
   const differences = withdrawn.map((call): Difference => {
     const { service, peer: Peer, caller: Caller } = call
     return { Action: 'add', Kind: 'revocation', Name: service, Service: service, Peer, Caller, Text: `no file opens ${textOf(call)} again` }
   })
+  reviewDifferences?.(differences)
+  if (!isDryRun && events.length > 0) await appliedFiles.remember(events)
   const notes = [...new Set(listed.map(call => `${call.file} lists ${textOf(call)}, which stays closed; remove it from the file`))]
   const more = notes.length > maxNotes ? [`files list ${notes.length - maxNotes} more of these; "isthmus status" names them`] : []
   return { differences, notes: [...notes.slice(0, maxNotes), ...more] }

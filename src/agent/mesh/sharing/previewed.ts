@@ -2,6 +2,7 @@
 import { MeshError } from '../../../lib/errors.ts'
 import { type Difference, diffLine } from '../../../mesh/sharing/differences.ts'
 import type { Previewed } from '../../../wire/sharing/shares.ts'
+import { closedPortDiff, type Unimport } from './unimport.ts'
 
 /** An app's address and a port are computed apart from the config entries, so each `part` of a change is compared by itself. */
 export function demandPreviewed(previewed: Previewed | undefined, part: 'entries' | 'host', differences: readonly Difference[]): void {
@@ -12,4 +13,22 @@ export function demandPreviewed(previewed: Previewed | undefined, part: 'entries
       'conflict',
       'Nothing was saved, because the effect of this change is no longer that of its preview. Preview it again.',
     )
+}
+
+/**
+ * Refuses a removal that has a difference which its preview lacks. A removal may take several transactions, and another client may have
+ * made a part of it, so it is not refused for doing less.
+ */
+export function demandPreviewedRemoval(previewed: Previewed | undefined, differences: readonly Difference[]): void {
+  if (previewed && !new Set(differences.map(diffLine)).isSubsetOf(new Set(previewed.changes.map(each => each.line))))
+    throw new MeshError(
+      'conflict',
+      'Nothing was removed, because the effect of this change is no longer that of its preview. Close this form and open it again.',
+    )
+}
+
+export function previewedWithdrawal(previewed: Previewed | undefined, askedNode: string): Unimport['review'] {
+  return (
+    previewed && ((differences, closed = []) => demandPreviewedRemoval(previewed, [...differences, ...closedPortDiff(closed, askedNode)]))
+  )
 }

@@ -27,6 +27,8 @@ export interface Unimport {
   /** Refuses the request if it names something that the imports do not list. */
   mustBeListed?: boolean | undefined
   isDryRun?: boolean | undefined
+  /** Gets each part of the change before it is stored, and may throw to refuse it. */
+  review?: ((differences: Difference[], closed?: ClosedPort[]) => void) | undefined
 }
 
 export interface Unimported extends ImportOutcome {
@@ -46,11 +48,14 @@ const maxNodes = 50
 
 /** Each peer has one transaction, which withdraws its imports and closes its ports. */
 export async function unimportServices(
-  { withdrawals, mustBeListed, isDryRun }: Unimport,
+  { withdrawals, mustBeListed, isDryRun, review }: Unimport,
   parts: { tables: Tables; configEntries: ConfigEntries; portOwners: PortOwners; appliedFiles?: AppliedFiles },
 ): Promise<Unimported> {
   const { tables, configEntries, portOwners } = parts
-  const inFiles = await revokeInFiles({ matches: call => withdrawals.some(each => covers(each, call)), isDryRun }, parts)
+  const inFiles = await revokeInFiles(
+    { matches: call => withdrawals.some(each => covers(each, call)), reviewDifferences: review, isDryRun },
+    parts,
+  )
   const before = tables.configEntries('imported-services').value
   const known = {
     isPeer: (name: string) => tables.peering(name).value !== undefined,
@@ -70,7 +75,8 @@ export async function unimportServices(
         .map(([node, ports]) => putPending(node, { service: hostService, closedPorts: ports.map(each => portTarget(each.port)) }, tables))
       return { ops: writes.flatMap(each => each.ops), compare: writes.flatMap(each => each.compare) }
     }
-    await writer.store(stored => unimport(stored, withdrawal), { alongside, intent: 'revokes' })
+    const reviewWithPorts = review && ((changes: Difference[]) => review(changes, portsOf(withdrawal, tables)))
+    await writer.store(stored => unimport(stored, withdrawal), { alongside, review: reviewWithPorts, intent: 'revokes' })
     const ports = (isDryRun ? hosts : hosts.slice(0, maxNodes)).flatMap(([, ofHost]) => ofHost)
     closed.push(...ports)
     if (isDryRun) return

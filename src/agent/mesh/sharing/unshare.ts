@@ -1,7 +1,7 @@
 /** The operation `unshare`: expands the request into services and callers, stores the revocation, and finds the callers that still pass. */
 import { type Difference, differences } from '../../../mesh/sharing/differences.ts'
 import { type ChangeView, changeView } from '../../state/catalog/entries/change-view.ts'
-import { ConfigEntries, type ShareChange } from '../../state/catalog/entries/config-entries.ts'
+import { ConfigEntries, type ShareChange, type ShareReview } from '../../state/catalog/entries/config-entries.ts'
 import { entriesTo } from '../../state/catalog/entries/intention-entries.ts'
 import { Tables } from '../../state/catalog/tables/tables.ts'
 import type { AppliedFiles } from '../../state/catalog/applied-files.ts'
@@ -30,6 +30,8 @@ export interface Revocation {
   /** For `peering offboard`, whose one caller is the whole peer: also removes the peer's denials, and suspends nothing. */
   removesPeer?: boolean
   isDryRun: boolean | undefined
+  /** Gets each part of the change before it is stored, and may throw to refuse it. */
+  review?: ((differences: Difference[]) => void) | undefined
 }
 
 export interface Revoked {
@@ -48,7 +50,7 @@ export async function unshareServices(
   parts: { tables: Tables; configEntries: ConfigEntries; appliedFiles?: AppliedFiles },
   permit: (entries: ShareEntry[]) => ShareEntry[],
 ): Promise<Revoked> {
-  const { services, callers, removesPeer } = request
+  const { services, callers, removesPeer, review } = request
   const { tables, configEntries } = parts
   // Suspend Kubernetes resources only for known peers, so that a mistyped name leaves no suspension behind.
   const isKnown = (peer: string) => tables.peering(peer).value ?? servicesFor(peer, tables).length > 0
@@ -64,7 +66,8 @@ export async function unshareServices(
     removesPeer
       ? withoutPeer(entries, tables.configEntries('service-intentions').value, callers[0]!.peer)
       : withRevocationsForAll(entries, unshare(entries, callersByService(part, tables)), groupMembersOf(part, tables))
-  const store = (part: Revocation) => configEntries.revokeShares(entries => permit(compute(entries, part)), part.isDryRun, suspends)
+  const store = (part: Revocation, reviewChanges?: ShareReview) =>
+    configEntries.revokeShares(entries => permit(compute(entries, part)), part.isDryRun, suspends, reviewChanges)
   const matches = async (part: Partial<Revocation>) => diffOf(await store({ ...request, ...part, isDryRun: true })).length > 0
   const named = [
     ...services.map(each => ({ name: each, part: { services: [each] }, isWhole: services.length === 1 })),
@@ -72,9 +75,12 @@ export async function unshareServices(
   ]
   const idle = new Set<object>()
   for (const each of named) if (!each.isWhole && !(await matches(each.part))) idle.add(each)
-  const review = (name: string) => permit([ServiceIntentions.parse({ kind: 'service-intentions', name })])
-  const inFiles = await revokeInFiles({ matches: call => covers(request, call), review, isDryRun: request.isDryRun }, parts)
-  const changes = await store(request)
+  const permitService = (name: string) => permit([ServiceIntentions.parse({ kind: 'service-intentions', name })])
+  const inFiles = await revokeInFiles(
+    { matches: call => covers(request, call), review: permitService, reviewDifferences: review, isDryRun: request.isDryRun },
+    parts,
+  )
+  const changes = await store(request, review && (computed => review([...diffOf(computed), ...newlySuspended])))
   const revoked = [...diffOf(changes), ...inFiles.differences]
   const unmatched = named.filter(each => revoked.length === 0 || idle.has(each)).map(each => each.name)
   return { changes, differences: [...revoked, ...newlySuspended], suspensions, unmatched, notes: inFiles.notes }

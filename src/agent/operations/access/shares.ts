@@ -2,7 +2,7 @@
 import { addWarnings, advised, isthmus } from '../../../lib/text/advice.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
-import { diffed, differences } from '../../../mesh/sharing/differences.ts'
+import { type Difference, diffed, differences } from '../../../mesh/sharing/differences.ts'
 import { entryNotes } from '../../../mesh/validation/entry-notes.ts'
 import { defaultHost } from '../../../mesh/match/host-rewrite.ts'
 import { managedSidecars } from '../../state/catalog/pending-changes.ts'
@@ -21,6 +21,7 @@ import { sourceWithProxies, forgedPartnerNotes, permitOf, sharingParts, sharingS
 import { type Share, shareServices } from '../../mesh/sharing/share.ts'
 import { stillPassing, unshareServices } from '../../mesh/sharing/unshare.ts'
 import { liftRevocations } from '../../mesh/sharing/lift.ts'
+import { demandPreviewedRemoval } from '../../mesh/sharing/previewed.ts'
 import { suspensionStatement } from '../../mesh/sharing/share-diff.ts'
 import { sharingView, storedEntries } from '../../mesh/sharing/sharing-view.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
@@ -103,11 +104,12 @@ async function lift(call: AccessRequest, request: UnshareRequest): Promise<Share
 
 export async function unshare(call: AccessRequest, given: UnshareRequest): Promise<ShareResult> {
   if (given.lift) return lift(call, given)
-  const { services, callers, peers, dryRun } = given
+  const { services, callers, peers, dryRun, previewed } = given
   const request = {
     services,
     callers: [...callers.map(callerOf), ...peers.map(peer => ({ name: '', peer: nameKey(peer) }))],
     isDryRun: dryRun,
+    review: previewed && ((changes: Difference[]) => demandPreviewedRemoval(previewed, changes)),
   }
   if (services.length + request.callers.length === 0) throw new MeshError('bad-request', 'name a service, a caller or a peer')
   const apps = () => appRows(sharingView(sharingSource(call)), viewerOf(call))

@@ -64,6 +64,11 @@ export function noEntryChanged(revision: number): CompareRange[] {
   return [{ from: 'config/', to: 'config0' }, ...floors].map(range => ({ ...range, notAfter: revision }))
 }
 
+/** The condition that no history, and so no revocation, was written after `revision`. It also covers histories that do not exist yet. */
+export function noHistoryWritten(revision: number): CompareRange {
+  return { from: 'history/', to: 'history0', notAfter: revision }
+}
+
 /** Upper bound on the number of conditions if the first `joined` gaps are closed. Each range adds a floor, besides the common floors. */
 function mostConditions(ranks: readonly number[], joined: number): number {
   let count = joined > 0 ? commonFloors : 0

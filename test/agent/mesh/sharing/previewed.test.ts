@@ -11,8 +11,8 @@ async function scene(t: Test, path: string) {
     if (!response.ok) throw new Error(`${response.status} ${await response.text()}`)
     return (await response.json()) as ShareResult
   }
-  const preview = async (body: object) => {
-    const { Changes, Diff, ExpiresAt } = await send('PUT', { ...body, DryRun: true })
+  const preview = async (body: object, method = 'PUT') => {
+    const { Changes, Diff, ExpiresAt } = await send(method, { ...body, DryRun: true })
     return { Changes: Changes.map(({ Kind }, at) => ({ Kind, Line: Diff[at] })), ExpiresAt }
   }
   return { send, preview }
@@ -48,3 +48,23 @@ t.test('an import is not saved if it would also undo a withdrawal', async t => {
   await send('DELETE', imported)
   await t.rejects(send('PUT', { ...edit, Previewed }), { message: refusal })
 })
+
+for (const [path, service, first, second] of [
+  ['shares', 'api', 'web@east', 'cron@east'],
+  ['imports', 'db@west', 'web', 'cron'],
+] as const)
+  t.test(`a removal of ${path} makes only the changes that its preview showed`, async t => {
+    const { send, preview } = await scene(t, path)
+    const all = { Services: [service] }
+    await send('PUT', { ...all, Callers: [first] })
+    const outdated = await preview(all, 'DELETE')
+    await send('PUT', { ...all, Callers: [second] })
+    const Previewed = await preview(all, 'DELETE')
+    await t.rejects(send('DELETE', { ...all, Previewed: outdated }), { message: /^409 Nothing was removed/ })
+    const { Diff } = await send('DELETE', { ...all, Previewed })
+    t.same(
+      Diff,
+      Previewed.Changes.map(each => each.Line),
+      'the refused removal has changed nothing',
+    )
+  })

@@ -24,7 +24,7 @@ import { beginsChain, concernsChains } from './chains.ts'
 import { changedTables, entrySetOf, type EntryTables, snapshotOf, writeOf } from './changed-tables.ts'
 import { EntryChecks, forEntry } from './entry-checks.ts'
 import { fitsTransaction, type OpensAccess, packed, planSteps, type StoredChange } from './write-steps.ts'
-import { noEntryChanged } from '../conditions.ts'
+import { noEntryChanged, noHistoryWritten } from '../conditions.ts'
 import { entryKey, entryLabel, type EntryName } from '../../../../mesh/validation/entry-set.ts'
 import { changeView, type ChangeView, type EntryChange, withRoutes } from './change-view.ts'
 import { commit, commitAt, isSameRecord, putNextVersion, putRecord, unchanged, type Proposal } from '../commit.ts'
@@ -352,7 +352,7 @@ export class ConfigEntries {
       const propose = (): Proposal<boolean> => {
         if (Math.max(tables.configEntries().index, tables.histories.index) > revision) return { result: false }
         const { ranges, ...transaction } = this.#transactionOf(step)
-        return { result: true, ...transaction, ranges: [...ranges, { from: keys.history(''), to: 'history0', notAfter: revision }] }
+        return { result: true, ...transaction, ranges: [...ranges, noHistoryWritten(revision)] }
       }
       const committed = await this.#locks.run('graph', () => commitAt(this.#store, tables, propose))
       if (!committed.result) return false
@@ -424,8 +424,9 @@ export class ConfigEntries {
     compute: (entries: ShareEntries) => ShareEntry[],
     isDryRun = false,
     suspends?: (entries: ChangeView) => Suspension[],
+    review?: ShareReview,
   ): Promise<ShareChange[]> {
-    return this.#changeShares(compute, { isDryRun, maySplit: true, intent: ofCommand('revokes') }, suspends)
+    return this.#changeShares(compute, { isDryRun, review, maySplit: true, intent: ofCommand('revokes') }, suspends)
   }
 
   /** Like `revokeShares`, for an expiry, which is no revocation. */

@@ -17,6 +17,7 @@ import type { ConfigEntryKind } from '../../../../mesh/config/config-entry.ts'
 import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
 import type { Compare, CompareRange } from '../../store/store.ts'
 import { unchanged } from '../commit.ts'
+import { noHistoryWritten } from '../conditions.ts'
 import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 
@@ -53,9 +54,8 @@ export function ruleOn(changes: readonly Change[], intent: Intent | undefined, t
     return { ...asGiven, events, compare: [...read.values()] }
   }
   const kept = keepClosed(before, changes, revocations)
-  // Another server may store a revocation at the same time, in a history that does not exist yet.
-  const noHistoryWritten = { from: keys.history(''), to: 'history0', notAfter: tables.revision }
-  return { ...kept, events: [], compare: [...read.values()], ranges: [noHistoryWritten] }
+  // Another server may store a revocation at the same time.
+  return { ...kept, events: [], compare: [...read.values()], ranges: [noHistoryWritten(tables.revision)] }
 }
 
 const cache = new WeakMap<Tables, { index: number; revocations: Revocations }>()

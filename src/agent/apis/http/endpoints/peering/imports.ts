@@ -9,7 +9,7 @@ import { ImportRequest, type ImportResult, UnimportRequest } from '../../../../.
 import { importsPath } from '../../../../../wire/sharing/imports.ts'
 import { importRows } from '../../../../mesh/sharing/import-rows.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'
-import { demandPreviewed } from '../../../../mesh/sharing/previewed.ts'
+import { demandPreviewed, previewedWithdrawal } from '../../../../mesh/sharing/previewed.ts'
 import { closedPortDiff, unimportServices } from '../../../../mesh/sharing/unimport.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
 import { sharingParts, viewerOf } from '../../../../operations/access/sharing-source.ts'
@@ -41,11 +41,12 @@ async function put(call: Call) {
 }
 
 async function remove(call: Call) {
-  const { services, peers, dryRun, ...parts } = decodeBody(call.body, UnimportRequest, texts)
+  const { services, peers, dryRun, previewed, ...parts } = decodeBody(call.body, UnimportRequest, texts)
   if (!dryRun) call.caller.demand('mesh', 'write')
   if (services.length > 0 === peers.length > 0) throw badRequest('name either services such as api@west, or peers')
   const targets = [...readImportTargets(services), ...peers.map(peer => ({ peer: nameKey(peer), services: [] }))]
-  const request = { withdrawals: commandWithdrawals(targets, parts), mustBeListed: true, isDryRun: dryRun }
+  const review = previewedWithdrawal(previewed, askedNode(call))
+  const request = { withdrawals: commandWithdrawals(targets, parts), mustBeListed: true, isDryRun: dryRun, review }
   const { differences, entries, closed, stillAllowed, notes } = await unimportServices(request, sharingParts(call))
   const ports = viewerOf(call).allows('mesh', 'write') ? closedPortDiff(closed, askedNode(call)) : []
   return json({

@@ -19,7 +19,7 @@ import { demandFreePort, findFreePort, isAutoPort, isPortOpen, requestedPort } f
 import { storedImportsOf } from '../../../../state/catalog/tables/stored-imports.ts'
 import { demandManagedName } from '../../../../mesh/sharing/apps.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'
-import { demandPreviewed } from '../../../../mesh/sharing/previewed.ts'
+import { demandPreviewed, previewedWithdrawal } from '../../../../mesh/sharing/previewed.ts'
 import { closedPortDiff, unimportServices } from '../../../../mesh/sharing/unimport.ts'
 import { listenOf, peerMetaOf, peerProtocol } from '../../../../mesh/snapshots/upstreams.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
@@ -177,10 +177,11 @@ function statementsOf(port: Upstream): Statement[] {
 }
 
 async function remove(call: Call) {
-  const { peer, services, dryRun } = decodeBody(call.body, PortRemoval, texts)
+  const { peer, services, dryRun, previewed } = decodeBody(call.body, PortRemoval, texts)
   if (peer === '') throw badRequest('name the peer')
   const withdrawals = [{ peer: nameKey(peer), services, callers: [hostService] }]
-  const { closed, ...withdrawn } = await unimportServices({ withdrawals, isDryRun: dryRun }, sharingParts(call))
+  const review = previewedWithdrawal(previewed, askedNode(call))
+  const { closed, ...withdrawn } = await unimportServices({ withdrawals, isDryRun: dryRun, review }, sharingParts(call))
   return json({
     ...diffed([...withdrawn.differences, ...closedPortDiff(closed, askedNode(call))]),
     Warnings: [],

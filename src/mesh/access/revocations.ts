@@ -13,6 +13,7 @@ import { nameKey } from '../names/service-name.ts'
 import { isExportedToPeer, namesExportedTo } from '../routing/exported.ts'
 import { expanded } from '../sharing/group-expansion.ts'
 import { membersOf } from '../sharing/share-members.ts'
+import { configEntryName } from '../validation/config-entry-check.ts'
 import { entryKey, type EntryName, type EntrySet } from '../validation/entry-set.ts'
 import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
 
@@ -109,6 +110,10 @@ export function reopenedCalls(before: Entries, changes: readonly Change[], revoc
   return affectedCalls([before, after], changes, revocations, peers).filter(
     call => isRevoked(marksFor(revocations, call.peer), call) && isOpen(call) && !wasOpen(call),
   )
+}
+
+export function entriesIn(set: EntrySet, datacenter: string): Entries {
+  return { partition: set.partition, datacenter, get: set.get.bind(set), names: kind => set.all(kind).map(configEntryName) }
 }
 
 export function withChanges(base: Entries, changes: readonly Change[]): Entries {

@@ -13,25 +13,22 @@ import type { Clock } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { filterInSlices, forEachInSlices, mapInSlices } from '../../../lib/time/slices.ts'
 import { inTime } from '../../../lib/time/abort.ts'
-import { keyInPartition } from '../store/partition-store.ts'
+import { placeOf, storedCondition } from '../store/partition-store.ts'
 import { batches } from '../store/batches.ts'
 import { addToKeyFile, parseKeys } from '../store/cluster-key.ts'
 import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from '../store/migration.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
-import type { Entry, Op, WatchHandler } from '../store/store.ts'
+import type { KeyOp, Op, WatchHandler } from '../store/store.ts'
 import { pack, unpack } from './archive.ts'
 import { readBackupStatus, type BackupStatus } from './backup-status.ts'
 import { continueIndexes, isOfEveryServer, savedIndex } from './continued-indexes.ts'
+import { noHistoryWritten } from '../catalog/conditions.ts'
 import { generationIn, nextGeneration } from '../catalog/generation.ts'
 import { keys } from '../catalog/keys.ts'
 import { migrations } from '../catalog/open-store.ts'
 import { PendingRestore } from './pending-restore.ts'
-import { type History, restoredHistory } from '../../../mesh/apply/history.ts'
-import { parseRecord } from '../store/large-records.ts'
-import { decidesRevocations, keptRevocations } from './kept-revocations.ts'
-import { clusterOf, isCa, isHistory, isPartition, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
-import { addAddressGaps } from './address-gap.ts'
-import { restoredApp } from './restored-apps.ts'
+import { clusterOf, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
+import { byKey, isEntryOrHistory, restoreWrites } from './restore-writes.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
 import { Tables } from '../catalog/tables/tables.ts'
@@ -302,63 +299,58 @@ export class Backup {
   async #replace(request: Omit<RestoreRequest, 'present' | 'keyFile'>): Promise<RestorePlan> {
     const { store, clock, logger, datacenter } = this.#options
     const { saved } = request
-    const { entries } = await store.list('')
-    const present = new Map<string, Entry>()
-    await forEachInSlices(entries, entry => present.set(entry.key, entry))
+    let { entries, revision } = await store.list('')
+    const present = await byKey(entries)
     const plan = await planRestore({ ...request, present, keyFile: store.keyFile })
-    const { replaces, takes, isTakeover } = plan
-    const wanted = new Map<string, Buffer>()
-    await forEachInSlices(saved, ({ key, value }) => replaces(key) && takes(key) && wanted.set(key, value))
-    if (isTakeover) addAddressGaps(wanted)
-    const inArchive = new Map<string, Saved>()
-    await forEachInSlices(saved, record => inArchive.set(record.key, record))
-    await forEachInSlices(entries, ({ key, value }) => {
-      if (!isHistory(key) || replaces(key)) return
-      const former = inArchive.get(key)
-      const merged = restoredHistory(parseRecord(value) as History, former && (parseRecord(former.value) as History))
-      wanted.set(key, Buffer.from(JSON.stringify(merged)))
-    })
-    const [own, ofBackup] = [await filterInSlices(entries, decidesRevocations), await filterInSlices(saved, decidesRevocations)]
-    const kept = keptRevocations({ present: own, saved: ofBackup, replaces, datacenter })
-    for (const [key, entry] of kept.entries) {
-      if (entry) wanted.set(key, Buffer.from(JSON.stringify(entry)))
-      else wanted.delete(key)
-    }
-    plan.notes.push(...kept.notes)
-    const ofApps = new Map<string, Op[]>()
-    for (const { records, together, note } of await mapInSlices(entries, ({ key }) => restoredApp(key, present, inArchive))) {
-      for (const [key, value] of records) wanted.set(key, value)
-      // The instances of one app share their config entries, and so their transaction.
-      const ops = together.map(key => ofApps.get(key)).find(Boolean) ?? []
-      for (const key of together) ofApps.set(key, ops)
-      if (note) plan.notes.push(note)
-    }
-    const [ofCa, ofPartitions, ofMode, closing, others]: [Op[], Op[], Op[], Op[], Op[]] = [[], [], [], [], []]
-    const opsForRest = (key: string) => ofApps.get(key) ?? (kept.entries.has(key) ? closing : others)
-    const opsFor = (key: string) => (isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : opsForRest(key))
-    await forEachInSlices(entries, ({ key }) => {
-      if (!wanted.has(key) && replaces(key)) opsFor(key).push({ op: 'delete', key })
-    })
-    await forEachInSlices(wanted, ([key, value]) => {
-      if (!value.equals(present.get(key)?.value ?? Buffer.alloc(0)))
-        opsFor(key).push({ op: 'put', key, value: withoutImportDigest(key, value) })
-    })
+    const writesFor = async () => restoreWrites({ plan, saved, present: await byKey(entries), datacenter })
+    let writes = await writesFor()
     const former = [saved.find(({ key }) => key === keys.generation()), present.get(keys.generation())].map(generationIn)
     const generation = Buffer.from(String(nextGeneration(former, clock.nowMs())))
-    const takeover: Op[] = isTakeover ? [{ op: 'put', key: keys.generation(), value: generation }] : []
+    const takeover: Op[] = plan.isTakeover ? [{ op: 'put', key: keys.generation(), value: generation }] : []
     // Write all records of the CA in one transaction, together with the new generation, which tells client agents that this server has
     // taken over.
-    await this.#write([...takeover, ...ofCa])
-    // Write the denials of revoked calls before the wildcards that would admit them.
-    await this.#write(closing)
-    for (const ops of new Set(ofApps.values())) await this.#write(ops)
-    await this.#write(others)
+    await this.#write([...takeover, ...writes.ofCa])
+    const finished = new Set<string>()
+    while (!(await this.#writeUnlessRevoked(writes.steps, revision, finished))) {
+      // Only the config entries and histories are read again, because the plan has not decided about other new records.
+      const latest = await store.list('')
+      entries = [
+        ...(await filterInSlices(entries, each => !isEntryOrHistory(each))),
+        ...(await filterInSlices(latest.entries, isEntryOrHistory)),
+      ]
+      revision = latest.revision
+      writes = await writesFor()
+    }
     // Write the partition records after their contents, so that a partition appears only when complete, and disappears only when empty.
-    await this.#write(ofPartitions)
+    await this.#write(writes.ofPartitions)
     // Write the ACL mode last: once it applies, only the tokens of the archive can repeat an interrupted restore.
-    await this.#write(ofMode)
-    if (isTakeover) logger.warn('this server has taken over the cluster of the backup; stop the former server if it still runs')
-    return plan
+    await this.#write(writes.ofMode)
+    if (plan.isTakeover) logger.warn('this server has taken over the cluster of the backup; stop the former server if it still runs')
+    return { ...plan, notes: [...plan.notes, ...writes.notes] }
+  }
+
+  /**
+   * Returns false if any server has stored a revocation after `revision`, which the steps might undo. `finished` collects the keys that
+   * another attempt need not write again.
+   */
+  async #writeUnlessRevoked(steps: readonly KeyOp[][], revision: number, finished: Set<string>): Promise<boolean> {
+    const { store, tables } = this.#options
+    const checkedAt = new Map<string | undefined, number>()
+    for (const step of steps) {
+      const due = await filterInSlices(step, ({ key }) => !finished.has(key))
+      for (const [partition, ofPartition] of Map.groupBy(due, ({ key }) => placeOf(key)?.partition)) {
+        for (const ops of batches(ofPartition)) {
+          const unrevoked = noHistoryWritten(checkedAt.get(partition) ?? revision)
+          const compare = ops.some(isEntryOrHistory) ? [partition === undefined ? unrevoked : storedCondition(partition, unrevoked)] : []
+          const result = await store.txn({ compare, ops, isRestore: true })
+          await tables.reached(result.revision)
+          if (!result.ok) return false
+          if (compare.length > 0) checkedAt.set(partition, result.revision)
+          for (const op of ops) if (!isEntryOrHistory(op)) finished.add(op.key)
+        }
+      }
+    }
+    return true
   }
 
   async #write(ops: readonly Op[]): Promise<void> {
@@ -372,15 +364,6 @@ export class Backup {
 
 function statusOp(key: string, status: object | false): Op {
   return status ? { op: 'put', key, value: Buffer.from(JSON.stringify(status)) } : { op: 'delete', key }
-}
-
-/**
- * A peer may update an imported instance during the restore, which would then pair it with the backup's digest, and it would never be
- * corrected. Without a digest, the service is written anew when the peer next sends it.
- */
-function withoutImportDigest(key: string, value: Buffer): Buffer {
-  if (!keyInPartition(key).startsWith('imported/')) return value
-  return Buffer.from(JSON.stringify({ ...(JSON.parse(value.toString()) as object), digest: '' }))
 }
 
 async function* digested(archive: AsyncIterable<Buffer> | Iterable<Buffer>, digest: Hash, kept: Buffer[]): AsyncGenerator<Buffer> {

@@ -1,7 +1,7 @@
 /** Edits the config entries of a backup so that they open no call that the restoring cluster has revoked (mesh/access/keep-closed.ts). */
 import { type AdviceText, advised, isthmus } from '../../../lib/text/advice.ts'
 import { type ClosedCall, closedCallText, keepClosed, liftCommand } from '../../../mesh/access/keep-closed.ts'
-import { type Change, type Entries, type Mark, revocationsIn, withChanges } from '../../../mesh/access/revocations.ts'
+import { type Change, type Entries, entriesIn, type Mark, revocationsIn, withChanges } from '../../../mesh/access/revocations.ts'
 import type { History } from '../../../mesh/apply/history.ts'
 import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
@@ -61,12 +61,7 @@ export function keptRevocations(restore: Restore): KeptRevocations {
 
 function inPartition(partition: string, restore: Restore): { edited: Change[]; notes: AdviceText[] } {
   const set = new EntrySet(recordsUnder<ConfigEntry>('config/', restore.present).values(), partition)
-  const before: Entries = {
-    partition,
-    datacenter: restore.datacenter,
-    get: set.get.bind(set),
-    names: kind => set.all(kind).map(configEntryName),
-  }
+  const before = entriesIn(set, restore.datacenter)
   const given = changedEntries(restore)
   const revocations = new Map([
     ...revocationsIn(recordsUnder<History>(keys.history(''), restore.present).values()),

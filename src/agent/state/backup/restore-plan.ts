@@ -107,8 +107,8 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     if (key.startsWith(keys.revoked(''))) return takesCa || (isTakeover && isTrusted && !present.has(key))
     // Keys that were refused after the backup stay refused.
     if (keyInPartition(key).startsWith(keys.peerKeys(''))) return !present.has(key)
-    // The present histories stay, and backup.ts merges those of the archive into them.
-    if (isHistory(key)) return !present.has(key)
+    // Histories are never replaced. backup.ts merges those of the archive into the present ones.
+    if (isHistory(key)) return false
     // Ports that were used after the backup stay reserved.
     if (keyInPartition(key).startsWith(keys.portOwner(''))) return !present.has(key)
     // A drain belongs to present maintenance. Only a server that replaces another one needs those of the backup.
@@ -269,6 +269,9 @@ function deletedCredentialNotes({ saved, present }: RestoreRequest, replaces: Re
     ...(tokens.length > 0 ? [`Tokens that were deleted after the backup stay deleted: ${tokenNames(tokens)}.`] : []),
     ...(peerings.length > 0 ? [`Peerings that were deleted after the backup stay deleted: ${listed(peerings, maxNamedTokens)}.`] : []),
     advised`To bring them back, and to delete the tokens and peerings that were made since: ${isthmus`snapshot restore FILE --with-deleted`}`,
+    ...(peerings.length > 0
+      ? [advised`An offboarded peer has ended its side, so it then also needs: ${isthmus`invite NAME --renew`}`]
+      : []),
   ]
 }
 

@@ -3,8 +3,8 @@ import { storeLimits, type Op } from './store.ts'
 
 const maxBytes = 700 * 1024
 
-export function* batches(ops: Iterable<Op>, maxOps: number = storeLimits.batchOps): Generator<Op[]> {
-  let batch: Op[] = []
+export function* batches<O extends Op>(ops: Iterable<O>, maxOps: number = storeLimits.batchOps): Generator<O[]> {
+  let batch: O[] = []
   let bytes = 0
   for (const op of ops) {
     const size = op.op === 'put' ? op.value.byteLength : 0

@@ -21,6 +21,12 @@ export function storedKey(partition: string, key: string): string {
   return key.startsWith(floorPrefix) ? `${everyFloor}${partition}/${key.slice(floorPrefix.length)}` : `${everyPartition}${partition}/${key}`
 }
 
+export function storedCondition(partition: string, condition: Compare | CompareRange): Compare | CompareRange {
+  return 'from' in condition
+    ? { ...condition, from: storedKey(partition, condition.from), to: storedKey(partition, condition.to) }
+    : { ...condition, key: storedKey(partition, condition.key) }
+}
+
 /** The reverse of `storedKey`; undefined for the keys of the default partition and of the cluster. */
 export function placeOf(stored: string): { partition: string; key: string } | undefined {
   const isFloor = stored.startsWith(everyFloor)
@@ -67,9 +73,7 @@ export class PartitionStore extends StoreLayer {
     const modRevision = this.#existsSince()
     if (modRevision === undefined) throw this.#deleted()
     const key = this.#stored(existenceKey)
-    const compare = (txn.compare ?? []).map((each): Compare | CompareRange =>
-      'from' in each ? { ...each, from: this.#stored(each.from), to: this.#stored(each.to) } : { ...each, key: this.#stored(each.key) },
-    )
+    const compare = (txn.compare ?? []).map(each => storedCondition(this.#partition, each))
     const ops = txn.ops.map((op): Op =>
       op.op === 'delete-prefix' ? { ...op, prefix: this.#stored(op.prefix) } : { ...op, key: this.#stored(op.key) },
     )

@@ -52,6 +52,27 @@ t.test('revoked shares and imports stay closed, and deleted entries and keys ret
   t.ok(tables.kv('a').value, 'the deleted key is back')
 })
 
+for (const partition of ['default', 'team'])
+  t.test(`a revocation during the restore stays, in the partition ${partition}`, async t => {
+    const { send, save, store } = await scene(t)
+    if (partition !== 'default') await send('PUT', 'partition', { Name: partition })
+    const [path, share] = [`isthmus/shares?partition=${partition}`, { Services: ['api'], Callers: ['web@east'] }]
+    await send('PUT', path, { ...share, Callers: ['web@east', 'cron@east'] })
+    const restore = await save()
+    await send('DELETE', `config/exported-services/${partition}?partition=${partition}`)
+    await send('PUT', path, { ...share, Limits: { RequestsPerSecond: 5 } })
+    const txn = store.txn.bind(store)
+    store.txn = async next => {
+      if (next.isRestore && next.ops.some(op => 'key' in op && op.key.includes('config/'))) {
+        store.txn = txn
+        await send('DELETE', path, share)
+      }
+      return txn(next)
+    }
+    t.match(await restore(), 'Stays closed: api for web@east')
+    t.match(await send('GET', path), { length: 1, 0: { Caller: 'cron', Access: 'all' } }, 'only the other caller is restored')
+  })
+
 t.test('deleted peerings return only with the flag, and their revoked shares not even then', async t => {
   const { send, save, shares, peerings, tables } = await scene(t)
   const names = () => tables.peerings().value.flatMap(each => (each.state === 'DELETING' ? [] : each.name))
@@ -60,7 +81,7 @@ t.test('deleted peerings return only with the flag, and their revoked shares not
   const restore = await save()
   await send('POST', 'isthmus/offboard', { Peer: 'east' })
   await peerings.generateToken({ peerName: 'west' })
-  t.match(await restore(), /stay deleted: east\.\n.*isthmus snapshot restore FILE --with-deleted/)
+  t.match(await restore(), /stay deleted: east\.\n.*isthmus snapshot restore FILE --with-deleted\n.*isthmus invite NAME --renew/)
   t.same(names(), ['west'], 'the newer peering stays')
   await restore('&with-deleted')
   t.same(names(), ['east'])

@@ -9,6 +9,7 @@ import { pipeline } from 'node:stream/promises'
 import { MeshError } from '../lib/errors.ts'
 import { addUp, metricsType, type MetricsJson } from '../lib/metrics.ts'
 import { isLoopbackHost } from '../lib/net/address.ts'
+import { closeAfterRequests, keepNewConnections } from '../lib/net/http-closing.ts'
 import { takeReport, type TakeReport } from './check-reports.ts'
 import { adminSocket, type ListeningSockets } from './sockets/listening-sockets.ts'
 
@@ -29,9 +30,6 @@ export interface AdminSource {
   report?: TakeReport | undefined
 }
 
-/** How long a closing server waits for its requests, such as a readiness probe that it accepted just before a hot restart. */
-const lastRequestMs = 1000
-
 export interface AdminServer {
   port: number
   close(): Promise<void>
@@ -49,26 +47,17 @@ export async function startAdminServer(
       answer(request, response, source).catch((error: unknown) => response.destroy(error as Error))
     })
     server.maxConnections = 64
-    // `close` would call this, and cut a connection whose request has not arrived yet. No other is idle, because each response closes it.
-    server.closeIdleConnections = () => {}
-    return server
+    return keepNewConnections(server)
   }
   const server = await sockets.listen(adminSocket, { address: host, port }, make).catch((error: NodeJS.ErrnoException) => {
     throw new MeshError('unavailable', `cannot listen on the admin address ${host}:${port} (${error.code}): choose another one`)
   })
   return {
     port: (server.address() as AddressInfo).port,
-    close: () =>
-      new Promise(resolve => {
-        sockets.release(server)
-        const finish = () => {
-          clearTimeout(timer)
-          server.closeAllConnections()
-          resolve()
-        }
-        const timer = setTimeout(finish, lastRequestMs)
-        server.close(finish)
-      }),
+    close() {
+      sockets.release(server)
+      return closeAfterRequests(server)
+    },
   }
 }
 

@@ -1,6 +1,7 @@
 /** An unauthenticated HTTP server that has only /metrics. */
 import { createServer, type Server } from 'node:http'
 import { metricsType } from '../metrics.ts'
+import { keepNewConnections } from './http-closing.ts'
 
 /** The response is cached for this long, so that other hosts cannot keep the process busy by scraping. */
 const sameTextMs = 250
@@ -19,5 +20,5 @@ export function scrapeServer(render: () => Promise<string>): Server {
     )
   })
   server.maxConnections = 64
-  return server.setTimeout(30_000)
+  return keepNewConnections(server.setTimeout(30_000))
 }

@@ -2,12 +2,13 @@
  * Serves exposed paths: one listener without TLS or authentication for each, for health checkers outside the mesh. It forwards only
  * requests for exactly this path, compared as it was sent and without its query.
  */
-import { Agent, createServer, ServerResponse, type ClientRequest, type IncomingMessage, type Server } from 'node:http'
+import { Agent, createServer, Server, ServerResponse, type ClientRequest, type IncomingMessage } from 'node:http'
 import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { callbackify } from 'node:util'
 import { dialUnshared } from '../../lib/dial/connect.ts'
 import type { Logger } from '../../lib/log.ts'
+import { keepNewConnections } from '../../lib/net/http-closing.ts'
 import { enforceTimeLimits } from '../../lib/net/request-time-limits.ts'
 import { hasBody } from '../../lib/net/whole-request.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
@@ -121,7 +122,7 @@ export class Expose {
       createConnection: (_options: unknown, done: (error: unknown, socket: Socket) => void) => callbackify(connect)(done),
     })
     const proxy = httpProxy().createProxyServer({ target, agent, proxyTimeout: requestTimeout, timeout: requestTimeout, xfwd: false })
-    const server = createServer({ requestTimeout, headersTimeout, connectionsCheckingInterval })
+    const server = keepNewConnections(createServer({ requestTimeout, headersTimeout, connectionsCheckingInterval }))
     enforceTimeLimits(server)
     // http-proxy reports a failure with either a response or a raw socket.
     proxy.on('error', (_error, _request, response) => {
@@ -185,8 +186,9 @@ export class Expose {
     })
     server.on('clientError', (_error, socket) => socket.destroy())
     const serveHttp1 = (socket: Socket) => void server.emit('connection', socket)
-    const closeWhenIdle = () => server.closeIdleConnections()
-    const http1 = { reauthorize() {}, drain: closeWhenIdle, closeWhenIdle }
+    // After the grace period, Node's own method also closes the connections that never sent a request.
+    const closeWhenIdle = () => Server.prototype.closeIdleConnections.call(server)
+    const http1 = { reauthorize() {}, drain: () => server.closeIdleConnections(), closeWhenIdle }
     const onSession = (socket: Socket, drain: () => void) => connections.add(socket, { reauthorize() {}, drain })
     const accept = isHttp2
       ? withHttp2({ target, connect, isExposed: url => isPath(path, url), onSession, serveHttp1, cpuBudget, timeoutMs: requestTimeout })

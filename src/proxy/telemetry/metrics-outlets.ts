@@ -8,6 +8,7 @@ import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
 import { addUp, merged, type MetricsJson } from '../../lib/metrics.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
+import { closeAfterRequests } from '../../lib/net/http-closing.ts'
 import { scrapeServer } from '../../lib/net/scrape-server.ts'
 import { StatsdSink } from '../../lib/output/statsd.ts'
 import { sinkAddress, type MetricsSettings } from '../../mesh/config/metrics-settings.ts'
@@ -43,7 +44,7 @@ export class MetricsOutlets {
     this.#settings = settings
     const scrape = settings.metrics?.scrape
     if (!isSameJson(before?.metrics?.scrape, scrape)) {
-      this.#port?.close()
+      void this.#port?.close()
       this.#port = scrape && new ScrapePort(scrape, () => this.#scrape(), this.#options)
     }
     for (const sink of this.#sinks) void sink.close()
@@ -53,12 +54,12 @@ export class MetricsOutlets {
   /** Releases the scrape port for a hot restart. Open connections are closed, too, or Prometheus would keep scraping the replaced process. */
   handOver(): void {
     this.#closed = true
-    this.#port?.close()
+    void this.#port?.close()
   }
 
   async close(): Promise<void> {
     this.handOver()
-    await Promise.all(this.#sinks.splice(0).map(sink => sink.close()))
+    await Promise.all([this.#port?.close(), ...this.#sinks.splice(0).map(sink => sink.close())])
   }
 
   #sink(dialect: 'statsd' | 'dogstatsd', { metrics, service, proxyId, datacenter }: OutletSettings): StatsdSink | undefined {
@@ -92,6 +93,7 @@ class ScrapePort {
   readonly #text: () => Promise<string>
   readonly #options: MetricsOutletsOptions
   #server: Server | undefined
+  #closing: Promise<void> | undefined
   #retry: NodeJS.Timeout | undefined
   #closed = false
 
@@ -101,11 +103,12 @@ class ScrapePort {
     void this.#listen(at)
   }
 
-  close(): void {
+  async close(): Promise<void> {
     this.#closed = true
     clearTimeout(this.#retry)
-    if (this.#server) this.#options.sockets.release(this.#server)
-    this.#server?.closeAllConnections()
+    if (!this.#server) return
+    this.#options.sockets.release(this.#server)
+    await (this.#closing ??= closeAfterRequests(this.#server))
   }
 
   async #listen(at: Address): Promise<void> {
@@ -115,7 +118,7 @@ class ScrapePort {
     try {
       this.#server = await sockets.listen(socketName, { address: at.host, port: at.port }, () => scrapeServer(this.#text))
       this.#server.on('error', error => logger.warn({ address, error: error.message }, 'accepting a connection failed'))
-      if (this.#closed) this.close()
+      if (this.#closed) await this.close()
       else logger.info({ address }, 'serving metrics for Prometheus')
     } catch (error) {
       if (this.#closed) return

@@ -2,11 +2,13 @@
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import { connect, createServer as createHttp2Server } from 'node:http2'
-import type { AddressInfo } from 'node:net'
+import { type AddressInfo, connect as connectTcp } from 'node:net'
+import { text as readText } from 'node:stream/consumers'
 import { setTimeout as delay } from 'node:timers/promises'
 import t, { type Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { Expose } from '../../../src/proxy/inbound/expose.ts'
+import { ConnectionRegistry } from '../../../src/proxy/io/connection-set.ts'
 import { retireLimits } from '../../../src/proxy/io/retire.ts'
 import { ask1, ask2 } from '../../edge/scene.ts'
 import { freePorts } from '../../support/free-ports.ts'
@@ -71,3 +73,21 @@ for (const protocol of ['http', 'http2'] as const) {
     await t.resolves(until(isCut))
   })
 }
+
+t.test('a drain answers a connection whose request has not arrived yet', async t => {
+  const app = createServer((_request, response) => response.end('healthy'))
+  await once(app.listen(0, '127.0.0.1'), 'listening')
+  const localPathPort = (app.address() as AddressInfo).port
+  const [listenerPort] = (await freePorts(1)) as [number]
+  const registry = new ConnectionRegistry()
+  const expose = new Expose(silentLogger(), undefined, { requestMs: 600_000, headersMs: 600_000 }, undefined, registry)
+  t.teardown(() => (expose.close(), app.close()))
+  await expose.update(
+    sidecarSelf('west', 'api', 'http', localPathPort, { expose: [{ listenerPort, path: '/health', localPathPort, protocol: 'http' }] }),
+  )
+  const probe = connectTcp(listenerPort, '127.0.0.1')
+  await until(() => registry.size('expose') === 1)
+  registry.drain()
+  probe.write('GET /health HTTP/1.1\r\nhost: a\r\n\r\n')
+  t.match(await readText(probe), 'healthy')
+})

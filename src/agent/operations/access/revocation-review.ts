@@ -5,7 +5,6 @@
 import type { Clock, Timer } from '../../../lib/clock.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
-import { dataFormat } from '../../../lib/version.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import type { RevocationList } from '../../../mesh/peering/peering.ts'
 import { namesExportedTo } from '../../../mesh/routing/exported.ts'
@@ -99,7 +98,7 @@ export class RevocationReview {
       unconfirmed.every(each => each.lacking === 'maybe') &&
       !streams.some(each => isXdsClient(each.capabilities) || isOutdated(each.capabilities)) &&
       // A server of the previous release leaves the list out of its snapshots.
-      parts.servers.olderThan(dataFormat).length === 0
+      parts.servers.olderThan(11).length === 0
     )
   }
 }

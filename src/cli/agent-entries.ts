@@ -7,6 +7,9 @@ import type { OutcomeContext } from '../mesh/explain/outcome.ts'
 import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { apiPath } from '../api-client/api-path.ts'
+import { type Revocations, revocationsIn } from '../mesh/access/revocations.ts'
+import { withStoredTerms } from '../mesh/sharing/share-state.ts'
+import { openItemsPath } from '../wire/sharing/apply.ts'
 import { listIfKnown } from './list-entries.ts'
 
 const kinds = [
@@ -39,11 +42,23 @@ export async function agentEntries(client: AgentClient, more: readonly ConfigEnt
     ...kinds.map(kind => read(client.json('GET', apiPath('/v1/config/:kind', kind)))),
     ...optionalKinds.map(kind => listIfKnown(client, kind)),
   ])
-  const entries = lists.flat().map((each, i) => entryOf(each, `entry ${i} of the agent`))
+  const entries = lists.flat().map((each, i) => withRevocationMarks(entryOf(each, `entry ${i} of the agent`)))
   const datacenter = (chain ? client.parse(chain.body).Chain : client.parse(self.body).Config).Datacenter
   const defaultAction = (chain ?? self).headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
   const services = Object.keys(await read(client.json('GET', '/v1/catalog/services'))).filter(each => !each.endsWith('-sidecar-proxy'))
   return { entries: new EntrySet([...entries, ...more]), context: { datacenter, defaultAction }, services }
+}
+
+/** The API shows that a denial is a revocation only by its description. */
+function withRevocationMarks(entry: ConfigEntry): ConfigEntry {
+  if (entry.kind !== 'service-intentions') return entry
+  return { ...entry, sources: entry.sources.map(each => (each.action === 'deny' ? withStoredTerms(each, undefined) : each)) }
+}
+
+/** Returns undefined if the token may not read the revocations. Consul has none. */
+export async function agentRevocations(client: AgentClient): Promise<Revocations | undefined> {
+  const { status, body } = await doing('reading the revocations of the agent', client.call('GET', openItemsPath, {}, [403, 404]))
+  return status === 403 ? undefined : revocationsIn(status === 404 ? [] : Object.values(client.parse(body).histories ?? {}))
 }
 
 /** Reads the config entries of gateways. They are parsed but not validated, because the API returns a certificate without its private key. */

@@ -7,6 +7,7 @@ import { json } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
 import { managedTag } from '../../src/mesh/catalog/single-host.ts'
 import { configEntryName } from '../../src/mesh/validation/config-entry-check.ts'
+import type { WhatIfAnswer } from '../../src/wire/views/ui-views.ts'
 import { type AgentPartsOptions, agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { against, isthmus } from './harness.ts'
@@ -252,6 +253,35 @@ void t.test('whatif takes a directory', async t => {
   const { run } = await scene(t)
   const permitted = intentions('api', { Name: 'web', Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/a' } }] })
   t.match(await run(['whatif', directory(permitted, defaults('api'))]), { code: 0, stdout: /^web -> api GET \/a/m })
+})
+
+void t.test('whatif shows that a revoked caller stays closed, unless a command lifts the revocation', async t => {
+  const { run, agent } = await scene(t)
+  await run(['share', 'api', '--with', 'web@east', '--with', 'cron@east'])
+  await run(['unshare', 'api', '--with', 'web@east'])
+  const reopening = intentions('api', ...['web', 'cron', 'shop'].map(name => allow(name, { Peer: 'east' })))
+  const { stdout } = await run(['whatif', directory(reopening)])
+  t.same(stdout.match(/^\S+(?= -> api)/gm), ['shop@east'])
+  t.match(stdout, 'api for web@east was revoked, and stays closed')
+  const callers = async (Lifts: boolean) => {
+    const response = await fetch(`${agent.url}/v1/isthmus/whatif`, { method: 'POST', body: JSON.stringify({ Write: [reopening], Lifts }) })
+    return ((await response.json()) as WhatIfAnswer).Changed.map(each => each.Source).sort()
+  }
+  t.same(await callers(false), ['shop@east'], 'the endpoint agrees')
+  t.same(await callers(true), ['shop@east', 'web@east'])
+})
+
+void t.test('a dry run names the clients of a gateway that gain or lose access', async t => {
+  const { write } = await scene(t)
+  const ingress = (Port: number) => ({
+    Kind: 'ingress-gateway',
+    Name: 'edge',
+    Listeners: [{ Port, Protocol: 'http', Services: [{ Name: 'api' }] }],
+  })
+  await write(directory(defaults('api'), intentions('api', allow('edge')), ingress(8080)))
+  const { stdout } = await write(directory(ingress(8081)), '--dry-run')
+  t.match(stdout, /clients of edge may send .* to \S+:8081/)
+  t.match(stdout, /clients of edge may no longer send .* to \S+:8080/)
 })
 
 void t.test("a group's files cause no problem in a member that they list, and that does not run their service", async t => {

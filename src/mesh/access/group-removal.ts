@@ -6,9 +6,7 @@ import { membersOnlyIn, type SamenessGroup } from '../config/sameness-group.ts'
 import { isSameName } from '../names/service-name.ts'
 import { asWritten, groupsNamedBy } from '../sharing/group-expansion.ts'
 import { revocationOf, type GroupedEntries, withIntentions } from '../sharing/shares.ts'
-import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
-import type { ConfigEntry } from '../config/config-entry.ts'
-import type { EntryName, EntrySet } from '../validation/entry-set.ts'
+import { PartnerAccess, passesAnywhere } from './partner-access.ts'
 
 /**
  * Returns the `intentions` that need revocations before `next` replaces its group, with those added. A caller needs one if the group has denied or restricted it,
@@ -39,16 +37,6 @@ export function revocationsForRemoval(
       .map(each => revocationOf(each.caller))
     return revocations.length > 0 ? { ...entry, sources: [...revocations, ...entry.sources] } : []
   })
-}
-
-/** Returns the entries as a write would leave them, for a preview: with the revocations that removing members would store. */
-export function withChange(before: EntrySet, write: readonly ConfigEntry[], remove: readonly EntryName[], datacenter: string): EntrySet {
-  const { partition } = before
-  const view = { ...routedEntries(before.get.bind(before), { partition, datacenter }), partition, samenessGroup: before.samenessGroup }
-  const revocations = write.flatMap(next =>
-    next.kind === 'sameness-group' ? revocationsForRemoval(view, next, before.all('service-intentions')) : [],
-  )
-  return before.changed(revocations, []).changed(write, remove)
 }
 
 function isRestricted({ requests, source }: Access): boolean {

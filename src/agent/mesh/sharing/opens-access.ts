@@ -3,9 +3,10 @@ import { runInSlices } from '../../../lib/time/slices.ts'
 import { loosensSettings } from '../../../mesh/access/loosened-settings.ts'
 import { mayImport } from '../../../mesh/authorization/imports.ts'
 import { type ConfigEntry, configEntryKinds, ExportedServices } from '../../../mesh/config/config-entry.ts'
-import { otherService } from '../../../mesh/explain/boundary-cases.ts'
+import { type BoundaryCase, otherService } from '../../../mesh/explain/boundary-cases.ts'
 import { importCalls } from '../../../mesh/explain/import-cases.ts'
-import { affectedNames, edgeEntryKinds, whatIf } from '../../../mesh/explain/what-if.ts'
+import type { CallEnds } from '../../../mesh/explain/outcome.ts'
+import { affectedNames, edgeEntryKinds, gapsOf, whatIf } from '../../../mesh/explain/what-if.ts'
 import type { Verdict } from '../../../mesh/explain/why-report.ts'
 import { namesByConsumer } from '../../../mesh/routing/exported.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
@@ -32,8 +33,8 @@ export async function opensAccess(versions: Versions, changed: readonly EntryNam
       ? loosensSettings(before, after)
       : hasDefaults(name) && loosensSettings(before ?? defaultsOf(name), after ?? defaultsOf(name))
   if (changes.some(isLooser) || addsExport(versions)) return true
-  if (changed.some(each => each.kind === 'imported-services') && addsImport(versions)) return true
-  if (changed.some(({ kind }) => edgeEntryKinds.some(each => each === kind)) && (await opensEdge(versions, source))) return true
+  if (changedImports(versions, changed).some(each => each.isGain)) return true
+  if ((await changedEdgeCalls(versions, changed, source)).calls.some(each => each.isGain)) return true
   const deciding = changes.filter(({ kind, before, after }) => {
     if (kind === 'exported-services' || kind === 'jwt-provider') return false
     return kind === 'sameness-group' || accessDeciding([{ kind, partition: source.tables.partitionName, before, after }]).length > 0
@@ -60,17 +61,30 @@ function addsExport(versions: Versions): boolean {
   )
 }
 
-function addsImport(versions: Versions): boolean {
-  return importCalls(versions, [], otherService).some(({ source, destination: { service, peer } }) => {
-    const [before, after] = versions.map(each => mayImport(each.all('imported-services'), source.service, service, peer))
-    return after && !before
+/** Returns the calls to peers that the imports allow in only one of the versions. */
+export function changedImports(versions: Versions, changed: readonly EntryName[]): (CallEnds & { isGain: boolean })[] {
+  if (!changed.some(each => each.kind === 'imported-services')) return []
+  return importCalls(versions, [], otherService).flatMap(call => {
+    const { service, peer } = call.destination
+    const [before, after] = versions.map(each => mayImport(each.all('imported-services'), call.source.service, service, peer))
+    return before === after ? [] : { ...call, isGain: after! }
   })
 }
 
-async function opensEdge(versions: Versions, { tables, datacenter, defaultAction }: Source): Promise<boolean> {
+/** Returns the requests to ingress and API gateways that one version admits more than the other, and what was not tested. */
+export async function changedEdgeCalls(
+  versions: Versions,
+  changed: readonly EntryName[],
+  { tables, datacenter, defaultAction }: Source,
+): Promise<{ calls: { call: BoundaryCase; isGain: boolean }[]; gaps: string[] }> {
+  if (!changed.some(({ kind }) => edgeEntryKinds.some(each => each === kind))) return { calls: [], gaps: [] }
   const scope = { names: new Set<string>(), callersOf: () => [], maxCases: maxEdgeCases }
-  const { changed } = await runInSlices(whatIf(...versions, [...tables.services().value.keys()], { datacenter, defaultAction }, scope))
-  return changed.some(({ before, after }) => openness[after.verdict] > openness[before.verdict])
+  const found = await runInSlices(whatIf(...versions, [...tables.services().value.keys()], { datacenter, defaultAction }, scope))
+  const calls = found.changed.flatMap(({ call, before, after }) => {
+    const gain = openness[after.verdict] - openness[before.verdict]
+    return gain === 0 ? [] : { call, isGain: gain > 0 }
+  })
+  return { calls, gaps: gapsOf(found) }
 }
 
 /** Returns the names whose callers the changed entries can affect, or undefined for all names. */

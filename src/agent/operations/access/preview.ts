@@ -1,23 +1,15 @@
 /** Reports who would gain or lose access by a change of config entries that is not stored. */
-import { mayImport } from '../../../mesh/authorization/imports.ts'
 import type { Change } from '../../../mesh/access/revocations.ts'
-import { otherService } from '../../../mesh/explain/boundary-cases.ts'
-import { importCalls } from '../../../mesh/explain/import-cases.ts'
-import { edgeEntryKinds } from '../../../mesh/explain/what-if.ts'
+import { requestText } from '../../../mesh/explain/what-if.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import type { AccessReport } from '../../../wire/sharing/access-report.ts'
 import { effectLists, effectsOfRestore } from '../../mesh/sharing/effects.ts'
-import { namesConcerned } from '../../mesh/sharing/opens-access.ts'
+import { changedEdgeCalls, changedImports, namesConcerned } from '../../mesh/sharing/opens-access.ts'
 import { changedTables, entrySetOf } from '../../state/catalog/entries/changed-tables.ts'
 import { reportOf } from './report.ts'
 import type { AccessRequest } from './request.ts'
-import { sharingSource } from './sharing-source.ts'
-
-const gatewayNote = {
-  Text: 'the clients of ingress and API gateways were not compared.',
-  Advice: 'The command "whatif" compares them.',
-}
+import { sharingSource, viewerOf } from './sharing-source.ts'
 
 export async function previewAccess(call: AccessRequest, changes: readonly Change[]): Promise<AccessReport | undefined> {
   if (changes.length === 0) return undefined
@@ -31,13 +23,22 @@ export async function previewAccess(call: AccessRequest, changes: readonly Chang
     namesConcerned(versions, changes, tables),
   )
   const { Allowed, Refused, Notes } = effectLists(effects)
-  for (const { source, destination } of importCalls(versions, [], otherService)) {
-    const [before, after] = versions.map(each =>
-      mayImport(each.all('imported-services'), source.service, destination.service, destination.peer),
-    )
-    if (after && !before) Allowed.push({ Text: `${source.service} may call ${shown(destination)}.`, Advice: '' })
-    if (before && !after) Refused.push({ Text: `${source.service} may no longer call ${shown(destination)}.`, Advice: '' })
+  const add = (isGain: boolean, caller: string, action: string) =>
+    (isGain ? Allowed : Refused).push({ Text: `${caller} may ${isGain ? '' : 'no longer '}${action}.`, Advice: '' })
+  for (const { source, destination, isGain } of changedImports(versions, changes)) add(isGain, source.service, `call ${shown(destination)}`)
+  const edge = await changedEdgeCalls(versions, changes, { ...sharingSource(call), defaultAction })
+  const readable = edge.calls.filter(each => viewerOf(call).allows('service', 'read', each.call.source.service))
+  // One request stands for all that change at the same address.
+  for (const [first, ...more] of Map.groupBy(
+    readable,
+    each => `${each.isGain} ${shown(each.call.source)} ${shown(each.call.destination)}`,
+  ).values()) {
+    const { source, destination } = first!.call
+    const action = destination.service.startsWith('tcp:')
+      ? 'connect'
+      : `send ${requestText(first!)}${more.length > 0 ? ' and other requests' : ''}`
+    add(first!.isGain, `clients of ${source.service}`, `${action} to ${destination.service}`)
   }
-  if (changes.some(({ kind }) => edgeEntryKinds.some(each => each === kind))) Notes.push(gatewayNote)
+  Notes.push(...edge.gaps.map(Text => ({ Text, Advice: '' })))
   return reportOf(0, [], [], false, { Allowed, Refused, Notes })
 }

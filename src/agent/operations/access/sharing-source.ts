@@ -1,4 +1,5 @@
 /** Gives a request the sharing functions' view of the cluster, limited by its token. */
+import { subjectOf } from '../../../mesh/apply/history.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import type { ShareEntry } from '../../../mesh/sharing/shares.ts'
 import { proxyKey } from '../../../wire/proxies/traffic-report.ts'
@@ -73,4 +74,9 @@ export async function forgedPartnerNotes(call: Reading, names: readonly string[]
         if (note) notes.add(`${note.text} ${note.advice}`)
       }
   return [...notes]
+}
+
+export function mayReadHistory(by: Authorizer, id: string): boolean {
+  const { kind, service } = subjectOf(id)
+  return kind === 'import' ? by.allows('mesh', 'read') : by.allows('intention', 'read', service)
 }

@@ -7,7 +7,7 @@ import type { EntryName } from '../../../mesh/validation/entry-set.ts'
 import { gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../../mesh/explain/what-if.ts'
 import type { Outcome } from '../../../mesh/explain/outcome.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
-import { agentEntries, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
+import { agentEntries, agentRevocations, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
 import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { field } from '../../../lib/text/document.ts'
@@ -15,7 +15,7 @@ import { isObject } from '../../../lib/shape.ts'
 import { runInSlices } from '../../../lib/time/slices.ts'
 import { partitionOfEntry } from '../../../mesh/config/entry-partition.ts'
 import { type FileEntry, readEntries, refuseDuplicates } from '../catalog/config/documents.ts'
-import { withChange } from '../../../mesh/access/group-removal.ts'
+import { previewWrite } from '../../../mesh/access/preview-write.ts'
 
 const maxPrinted = 100
 
@@ -33,13 +33,15 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const [write, remove] = [changes.flatMap(each => each.write), changes.flatMap(each => each.remove)]
     const { entries: stored, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
     const entries = stored.inPartition(partition)
-    const after = withChange(entries, write, remove, cluster.datacenter)
+    const revocations = await agentRevocations(client)
+    const { after, notes } = previewWrite(entries, { write, remove, datacenter: cluster.datacenter, revocations: revocations ?? new Map() })
     const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
     const found = await runInSlices(
       whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined }),
     )
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
-    const warnings = [...restrictionWarnings(entries, after)]
+    if (!revocations) notes.push('revocations were ignored, because this token lacks mesh:read or peering:read')
+    const warnings = [...notes, ...restrictionWarnings(entries, after)]
     if (format !== 'json') return say(context, [changeText(found), ...warnings].join('\n'))
     say(context, JSON.stringify(found.changed.map(changeView)))
     for (const warning of warnings) context.stderr.write(`Warning: ${warning}\n`)

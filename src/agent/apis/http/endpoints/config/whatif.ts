@@ -24,12 +24,15 @@ import { protocolNotes } from './protocol-notes.ts'
 import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../../lib/time/slices.ts'
-import { withChange } from '../../../../../mesh/access/group-removal.ts'
+import { previewWrite } from '../../../../../mesh/access/preview-write.ts'
+import { revocationsIn } from '../../../../../mesh/access/revocations.ts'
+import { mayReadHistory, viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { WhatIfRequest } from '../../../../../wire/api/config.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
 
-async function preview({ body, caller, agent, unfiltered }: Call) {
+async function preview(call: Call) {
+  const { body, caller, agent, unfiltered } = call
   const change = decodeBody(body, WhatIfRequest, { prefix: 'Request decoding failed' })
   const count = change.write.length + change.delete.length
   if (count === 0 || count > limits.entries) throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
@@ -37,7 +40,13 @@ async function preview({ body, caller, agent, unfiltered }: Call) {
   caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
   const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
   const rests = remove.flatMap(each => afterDeletion(each.kind, unfiltered) ?? [])
-  const after = withChange(before, [...write.map(each => withHostSettings(each, unfiltered)), ...rests], remove, agent.config.datacenter)
+  const histories = change.lifts ? [] : [...unfiltered.histories.values()].filter(({ id }) => mayReadHistory(viewerOf(call), id))
+  const { after, notes } = previewWrite(before, {
+    write: [...write.map(each => withHostSettings(each, unfiltered)), ...rests],
+    remove,
+    datacenter: agent.config.datacenter,
+    revocations: revocationsIn(histories),
+  })
   const registrations = readRegistrations(unfiltered).value
   const readable = (names: string[]) => caller.only(names, name => caller.may('service', 'read', name))
   const services = readable([...registrations.services.values()].filter(each => each.isInMesh).map(each => each.name))
@@ -84,6 +93,7 @@ async function preview({ body, caller, agent, unfiltered }: Call) {
     Breaks: found.changed.some(breaks),
     Tried: found.tried,
     Notes: [
+      ...notes,
       ...restrictionWarnings(before, after),
       ...gapsOf(found),
       ...hidden,

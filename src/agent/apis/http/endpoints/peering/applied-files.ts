@@ -3,8 +3,6 @@ import * as z from 'zod'
 import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
 import { hostService } from '../../../../../mesh/catalog/single-host.ts'
 import { AppliedEntry, appliedPath, partsOfShareKey } from '../../../../../mesh/apply/applied-files.ts'
-import type { Authorizer } from '../../../../../mesh/acl/authorizer.ts'
-import { subjectOf } from '../../../../../mesh/apply/history.ts'
 import { diffed } from '../../../../../mesh/sharing/differences.ts'
 import { type ImportTarget, readImportTargets } from '../../../../../mesh/sharing/import-items.ts'
 import type { OpenItems } from '../../../../../mesh/apply/open-items.ts'
@@ -30,7 +28,7 @@ import { callerOf } from '../../../../mesh/sharing/share-request.ts'
 import { removeDenial } from '../../../../mesh/sharing/share.ts'
 import { unimportServices } from '../../../../mesh/sharing/unimport.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
-import { sharingParts, viewerOf } from '../../../../operations/access/sharing-source.ts'
+import { mayReadHistory, sharingParts, viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { blockedWith } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
@@ -71,11 +69,6 @@ async function visibleItems(call: Call): Promise<OpenItems> {
     ports: by.allows('service', 'read', hostService) ? open.ports : {},
     histories: Object.fromEntries(Object.entries(open.histories!).filter(([id]) => mayReadHistory(by, id))),
   }
-}
-
-function mayReadHistory(by: Authorizer, id: string): boolean {
-  const { kind, service } = subjectOf(id)
-  return kind === 'import' || by.allows('intention', 'read', service)
 }
 
 /** The events of a share that the token may not read are ignored, because the plan has taken that share for closed. */

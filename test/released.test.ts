@@ -107,7 +107,11 @@ for (const { name: release } of releases) {
         renameSync(join(data, obsolete), join(directory, obsolete))
         agent = await agentOf(t, folder, cluster, data, settings)
         const stdout = acl ? /^Restored snapshot\nACL tokens and policies were replaced/ : restoredWhole
-        t.match(await against(agent.httpUrl)(['snapshot', 'restore', ...token, archive]), { code: 0, stdout, stderr: /^$/ })
+        t.match(await against(agent.httpUrl)(['snapshot', 'restore', ...token, archive]), {
+          code: 0,
+          stdout,
+          stderr: /^The replaced state was saved.*\n$/,
+        })
         t.same(await forgottenBy(agent, moved), [], `${cluster}, without ${obsolete}`)
         const after = await indexes(agent)
         t.ok(
@@ -147,7 +151,7 @@ for (const { name: release } of releases) {
     t.test(`snapshot restore takes an archive of ${release}: ${cluster}`, async t => {
       const agent = await agentOf(t, folder, cluster, join(temporaryDirectory('released'), 'data'))
       const restored = await against(agent.httpUrl)(['snapshot', 'restore', join(folder, `${cluster}-snapshot.tgz`)])
-      t.match(restored, { code: 0, stdout: restoredWhole, stderr: /^$/ })
+      t.match(restored, { code: 0, stdout: restoredWhole, stderr: /^The replaced state was saved.*\n$/ })
       const answers = Object.entries(readJson(folder, `${cluster}-api.json`))
       const ofCluster = answers.filter(([path]) => !path.startsWith('/v1/agent/') && path !== '/v1/catalog/nodes')
       t.same(await forgottenBy(agent, Object.fromEntries(ofCluster)), [], 'but for what belongs to the host that was saved')

@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto'
 import { existsSync, mkdtempSync, renameSync, rmSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
-import { plainText } from '../lib/text/advice.ts'
+import { type AdviceText, plainText } from '../lib/text/advice.ts'
 import { MeshError } from '../lib/errors.ts'
 import { openAgentLog } from './wiring/telemetry/agent-log.ts'
 import { wireAgent } from './server-agent.ts'
@@ -40,21 +40,20 @@ export async function restoreOffline(sources: ConfigSources, archive: Buffer, wi
   // Validate the archive first, so that a damaged file does not leave an empty cluster behind.
   await readArchive(archive)
   const config = loadConfig(sources)
-  const restore = () =>
+  const restore = (savesReplaced: boolean) =>
     withBackup(config, async (backup, parts) => {
       const [returned, ofFiles] = [watchOfflineRestore(parts), await watchFiles(parts)]
       const keyProof = new Seal(readKeyFile(backup.key.file)!).prove(createHash('sha256').update(archive).digest())
-      return [
-        ...(await backup.restore([archive], { keyProof, isManagement: true, withDeleted })),
-        ...(await returned()),
-        ...(await ofFiles()),
-      ].map(plainText)
+      const replaced: AdviceText[] = []
+      const onSaved = savesReplaced ? (note: AdviceText) => replaced.push(note) : undefined
+      const notes = await backup.restore([archive], { keyProof, isManagement: true, withDeleted, onSaved })
+      return [...notes, ...(await returned()), ...(await ofFiles()), ...replaced].map(plainText)
     })
   try {
-    return await restore()
+    return await restore(hasOwnData(config.dataDir) || config.etcd !== undefined)
   } catch (error) {
     if (!isDamage(error)) throw error
-    return inPlaceOfDamaged(config.dataDir!, restore)
+    return inPlaceOfDamaged(config.dataDir!, () => restore(false))
   }
 }
 

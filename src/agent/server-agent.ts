@@ -3,6 +3,7 @@
  * The steps of single features are in the folder `wiring`. partitions/partition-services.ts creates the components of every admin
  * partition, and partition-parts.ts those of the non-default ones.
  */
+import { dirname } from 'node:path'
 import { hostPort } from '../lib/net/address.ts'
 import { systemClock } from '../lib/clock.ts'
 import { Closing } from '../lib/closing.ts'
@@ -46,6 +47,7 @@ import { meshMetrics } from './operations/diagnostics/metrics.ts'
 import type { Traffic } from './operations/diagnostics/traffic.ts'
 import { WriteFailures } from './mesh/traffic/write-failures.ts'
 import { firstAclRecords } from './identity/acl/partition-access.ts'
+import { isHostOfUp } from '../mesh/catalog/single-host.ts'
 import { PartitionRecords } from './state/catalog/partition-records.ts'
 import { wirePartition } from './wiring/partitions/partition-parts.ts'
 import { partitionServices } from './wiring/partitions/partition-services.ts'
@@ -303,7 +305,9 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
     const clusterName = () => `${datacenter}-${ca.trustDomain.slice(0, 8)}`
     if (config.backupDir) {
       const accessVersion = closing.keep(watchAccessVersion(store)).read
-      closing.keep(keepDailyBackups({ directory: config.backupDir, backup, clusterName, accessVersion, clock, logger }))
+      // The default backups of `up` are lost with the host, so `check` still asks for another one.
+      const isRecorded = !isHostOfUp(config.nodeMeta) || dirname(config.backupDir) !== config.dataDir
+      closing.keep(keepDailyBackups({ directory: config.backupDir, isRecorded, backup, clusterName, accessVersion, clock, logger }))
     }
     return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {

@@ -496,7 +496,7 @@ void t.test('snapshot: what was saved is verified, shown and restored', async t 
   t.equal(inspected.Stats.find(each => each.Name === 'kv')?.Count, 1)
   await run(['kv', 'put', 'a', 'two'])
   await run(['kv', 'put', 'b', 'three'])
-  t.same(await run(['snapshot', 'restore', file]), ok('Restored snapshot\n'))
+  t.match(await run(['snapshot', 'restore', file]), { code: 0, stdout: /^Restored snapshot\n$/, stderr: /^The replaced state was saved/ })
   t.same(await run(['kv', 'get', '-recurse', '']), ok('a:one\n'))
   writeFileSync(file, 'zzz')
   t.same(

@@ -31,7 +31,7 @@ t.test('the cluster key is replaced', async t => {
   let agent = await start()
   const cli = async (...args: string[]) => {
     const { code, stdout, stderr } = await isthmus(args, { env: { ISTHMUS_HTTP_ADDR: agent.url, ISTHMUS_HTTP_TOKEN: root } })
-    t.same([code, stderr.replaceAll(/^Still open: .*\n/gm, '')], [0, ''], args.join(' '))
+    t.same([code, stderr.replaceAll(/^(?:Still open:|The replaced state was saved).*\n/gm, '')], [0, ''], args.join(' '))
     return stdout
   }
   const keyFile = keyFileOf(join(dir, 'data'))

@@ -115,6 +115,8 @@ export interface Removal {
 /** The response to PUT /v1/snapshot?format=json. Without that parameter, the response is the lines as text. */
 export interface RestoreReport {
   Lines: string[]
-  /** The words of the commands in `Lines` (lib/text/advice.ts). */
+  /** Says where the replaced state was saved, or why it was not. */
+  Replaced?: string | undefined
+  /** The words of the commands in `Lines` and `Replaced` (lib/text/advice.ts). */
   Commands?: string[][] | undefined
 }

@@ -54,7 +54,7 @@ export function* missingBackup({ backup, scene: { peerings, nowMs, tables }, isU
   else if (!latestBackup)
     yield {
       kind: 'backup-missing',
-      text: `No backup is on record.${isUp ? ' If this host is lost, every partner needs a new invitation.' : ''}`,
+      text: `No backup is on record${isUp ? ' outside the data directory. If this host is lost, every partner needs a new invitation' : ''}.`,
       advice,
     }
   else if (nowMs - latestBackup.atMs >= backupEveryMs)

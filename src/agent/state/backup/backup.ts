@@ -6,8 +6,10 @@
  * meanwhile, so that the next start can complete the restore after a crash.
  */
 import { createHash, type Hash } from 'node:crypto'
+import { dirname } from 'node:path'
 import type { Readable } from 'node:stream'
-import { type AdviceText, plainText } from '../../../lib/text/advice.ts'
+import { buffer } from 'node:stream/consumers'
+import { type AdviceText, advised, isthmus, plainText } from '../../../lib/text/advice.ts'
 import { messageOf, MeshError } from '../../../lib/errors.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import type { Logger } from '../../../lib/log.ts'
@@ -27,6 +29,7 @@ import { generationIn, nextGeneration } from '../catalog/generation.ts'
 import { keys } from '../catalog/keys.ts'
 import { migrations } from '../catalog/open-store.ts'
 import { PendingRestore } from './pending-restore.ts'
+import { saveReplacedState } from './replaced-state.ts'
 import { clusterOf, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
 import { byKey, isEntryOrHistory, restoreWrites } from './restore-writes.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
@@ -61,6 +64,8 @@ export interface RestoreAccess {
   isManagement: boolean
   /** Restores the backup's tokens and peerings, although this cluster may have deleted them. */
   withDeleted?: boolean | undefined
+  /** If set, the restore first saves the state that it replaces, and calls this with a sentence that names the file or the failure. */
+  onSaved?: ((note: AdviceText) => void) | undefined
 }
 
 const noAccess: RestoreAccess = { keyProof: '', isManagement: false }
@@ -79,6 +84,9 @@ const statusWriteMs = 1000
  * completion would undo.
  */
 const completeWithinMs = 600_000
+
+/** The disk space that is left to a restore, as a multiple of the size of its records. */
+const storeOverhead = 4
 
 const isLocal = (key: string) => key.startsWith('local/')
 
@@ -122,12 +130,13 @@ export class Backup {
     return { ...(await readBackupStatus(this.#options.store)), ...(scheduleFailure && { scheduleFailure }) }
   }
 
-  /** An archive of the store as of one revision, and that revision. */
-  async save(secrets: SavedSecrets = 'sealed'): Promise<{ archive: Readable; revision: number }> {
+  /** Returns an archive of the store as of one revision, and that revision. If `isRecorded`, it counts as the cluster's latest backup. */
+  async save(secrets: SavedSecrets = 'sealed', isRecorded = true): Promise<{ archive: Readable; revision: number }> {
     const { store, clock, logger, node } = this.#options
-    await inTime(clock, statusWriteMs, this.#recordBackup(secrets === 'withheld'), () => new Error('timed out')).catch((error: unknown) =>
-      logger.warn({ error: messageOf(error) }, 'cannot record whether this backup is complete'),
-    )
+    if (isRecorded)
+      await inTime(clock, statusWriteMs, this.#recordBackup(secrets === 'withheld'), () => new Error('timed out')).catch((error: unknown) =>
+        logger.warn({ error: messageOf(error) }, 'cannot record whether this backup is complete'),
+      )
     const { entries, revision } = await (secrets === 'opened' ? store : store.engine).list('')
     const all = await filterInSlices(entries, ({ key }) => !isOfEveryServer(key))
     if (secrets !== 'opened') all.push(sealedMark)
@@ -210,7 +219,7 @@ export class Backup {
   async #restore(
     archive: AsyncIterable<Buffer> | Iterable<Buffer>,
     provesKey: (digest: Buffer) => boolean,
-    { isManagement, withDeleted = false }: Omit<RestoreAccess, 'keyProof'>,
+    { isManagement, withDeleted = false, onSaved }: Omit<RestoreAccess, 'keyProof'>,
     resumedMs?: number,
   ): Promise<AdviceText[]> {
     if (this.#restoring) throw new MeshError('conflict', 'a restore is in progress; wait for it to finish')
@@ -235,6 +244,8 @@ export class Backup {
             logger.warn({ error: messageOf(error) }, 'cannot store the archive of this restore; repeat the restore if the server crashes'),
           )
       }
+      // An unfinished restore has saved its state already, and left a mix of old and restored data.
+      if (onSaved && !(await this.status()).unfinishedRestore) onSaved(await this.#saveReplaced(saved))
       const isOfPast = await this.#isOfPast(saved, backupIndex)
       // Skip past the backup's index, so that the audit record of the restore follows those of the archive.
       await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex, isOfPast })], after: backupIndex })
@@ -259,6 +270,20 @@ export class Backup {
       // Drop the archive after a failure, too: the server goes on to accept other writes, which a completion at its next start would undo.
       if (!this.#isClosed) this.#dropPending()
       this.#restoring = false
+    }
+  }
+
+  /** Never throws, because a restore is the remedy for a damaged store, and must also work on a full disk. */
+  async #saveReplaced(saved: readonly Saved[]): Promise<AdviceText> {
+    const { store, clock, logger } = this.#options
+    try {
+      const archive = await buffer((await this.save('sealed', false)).archive)
+      const file = await saveReplacedState(dirname(store.keyFile), archive, clock.nowMs(), storeOverhead * (await stateLength(saved)))
+      logger.info({ file }, 'saved the state that the restore replaces')
+      return advised`The replaced state was saved. To return to it, run on the server's host: ${isthmus`snapshot restore ${file}`}`
+    } catch (error) {
+      logger.warn({ error: messageOf(error) }, 'cannot save the state that the restore replaces')
+      return `The replaced state was not saved: ${messageOf(error)}`
     }
   }
 

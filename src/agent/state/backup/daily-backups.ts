@@ -19,6 +19,8 @@ const checkMs = 10_000
 
 interface DailyBackupOptions {
   directory: string
+  /** False if these backups do not count as the cluster's latest one. Default: true. */
+  isRecorded?: boolean
   backup: Pick<Backup, 'save' | 'status' | 'scheduleFailure'>
   /** Identifies the cluster. A restore may change it. */
   clusterName: () => string
@@ -52,11 +54,11 @@ export function keepDailyBackups(options: DailyBackupOptions): { close(): Promis
   }
 }
 
-async function saveAndPrune({ directory, backup, clusterName, clock }: DailyBackupOptions): Promise<void> {
+async function saveAndPrune({ directory, isRecorded, backup, clusterName, clock }: DailyBackupOptions): Promise<void> {
   const prefix = `${clusterName()}-`
   const file = `${prefix}${new Date(clock.nowMs()).toISOString().slice(0, 10)}.snap`
   await mkdir(directory, { recursive: true, mode: 0o700 })
-  await replaceSecretFile(join(directory, file), await buffer((await backup.save('opened')).archive))
+  await replaceSecretFile(join(directory, file), await buffer((await backup.save('opened', isRecorded)).archive))
   await syncFileState(join(directory, file))
   const own = (await readdir(directory)).filter(
     name => name.startsWith(prefix) && /^\d{4}-\d\d-\d\d\.snap$/.test(name.slice(prefix.length)),

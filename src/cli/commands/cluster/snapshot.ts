@@ -73,10 +73,11 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     const query = { 'key-proof': proof, 'with-deleted': call.flags.withDeleted && 'true', format: 'json' }
     const answer = await doing('restoring snapshot', call.client.call('PUT', '/v1/snapshot', { body, query }))
     say(context, 'Restored snapshot')
-    const { Lines, Commands }: RestoreReport = answer.headers['content-type']?.includes('json')
+    const { Lines, Replaced, Commands }: RestoreReport = answer.headers['content-type']?.includes('json')
       ? call.client.parse(answer.body)
       : { Lines: answer.body.toString().match(/.+/g) ?? [] }
     for (const line of Lines) say(context, withFlags(withCommands(line, Commands), call))
+    if (Replaced) context.stderr.write(`${withFlags(withCommands(Replaced, Commands), call)}\n`)
   })
     .argument('[file]')
     .option('--with-deleted', 'also restore the tokens and peerings that this cluster has deleted, and delete those made since the backup')

@@ -28,7 +28,9 @@ export interface Settings {
   ports?: Partial<Ports> | undefined
   /** The address of the Prometheus target. */
   metrics?: HostPort | undefined
+  /** The operator's directory for the daily backups. Default: `ownBackups`. */
   backupDir?: string | undefined
+  keepsNoBackups?: true | undefined
   /** The connection limit of each sidecar, for each direction. */
   maxConnections?: number | undefined
   /** The absolute path of the file that the host follows. */
@@ -147,6 +149,11 @@ export class HostDirectory {
 
   get agentUrl(): string {
     return `https://${hostPort(this.loopback, this.ports.https)}`
+  }
+
+  /** The default directory of the daily backups. It is in the agent's directory, and so as protected as the keys. */
+  get ownBackups(): string {
+    return this.path('agent', 'backups')
   }
 
   get caFile(): string {

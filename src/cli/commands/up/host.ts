@@ -79,7 +79,7 @@ export class Host extends HostDirectory {
       bind,
       listen,
       metrics,
-      backupDir,
+      backupDir = joined || this.settings.keepsNoBackups ? undefined : this.ownBackups,
       maxConnections,
       apply,
       dns,

@@ -36,7 +36,7 @@ export function withOperationFlags(command: Command): Command {
     .option('--no-metrics', 'close the metrics port again')
     .option('--access-log', "log each call with the partner's name, to the journal or to standard output")
     .option('--no-access-log', 'log only denied and failed calls again')
-    .option('--backup-dir <dir>', 'keep seven daily backups in this directory; they hold all keys of the host')
+    .option('--backup-dir <dir>', 'keep the seven daily backups here, and not in the data directory; they hold all keys of the host')
     .option('--no-backup-dir', 'stop the daily backups, and keep their files')
     .option(
       '--max-connections <n>',
@@ -52,7 +52,9 @@ export function applyOperationFlags(host: Host, { metrics, backupDir, maxConnect
   if (at && at.port === 0) throw new UserError(`--metrics needs a fixed port, such as ${metricsPort}.`)
   if (at !== undefined) host.settings.metrics = at ? { host: at.host || host.loopback, port: at.port } : undefined
   if (maxConnections !== undefined) host.settings.maxConnections = maxConnections || undefined
-  if (backupDir !== undefined) host.settings.backupDir = backupDir === false ? undefined : checkedDirectory(host, backupDir)
+  if (backupDir === undefined) return
+  host.settings.backupDir = backupDir === false || resolve(backupDir) === host.ownBackups ? undefined : checkedDirectory(host, backupDir)
+  host.settings.keepsNoBackups = backupDir === false || undefined
 }
 
 /** Under systemd, the agent's user becomes the owner of the directory, so it must hold nothing else. */

@@ -1,4 +1,6 @@
 // A restore on a host that has the cluster's data: what was closed stays closed, and what was made since stays usable.
+import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import t, { type Test } from 'tap'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 
@@ -72,6 +74,27 @@ for (const partition of ['default', 'team'])
     t.match(await restore(), 'Stays closed: api for web@east')
     t.match(await send('GET', path), { length: 1, 0: { Caller: 'cron', Access: 'all' } }, 'only the other caller is restored')
   })
+
+t.test('a restore saves the state that it replaces, and continues if it cannot', async t => {
+  const { request, send, tables, backup } = await scene(t)
+  const directory = join(dirname(backup.key.file), 'backups')
+  const restore = async (archive: ArrayBuffer) => (await send('PUT', 'snapshot?format=json', archive)).Replaced as string
+  const archive = await (await request('GET', 'snapshot')).arrayBuffer()
+  await send('PUT', 'kv/newer', {})
+  const file = (await restore(archive)).split(' ').at(-1)!
+  t.notOk(tables.kv('newer').value, 'the restore has deleted the newer key')
+  t.equal(statSync(file).mode & 0o777, 0o600)
+  await restore(new Uint8Array(readFileSync(file)).buffer)
+  t.ok(tables.kv('newer').value, 'the saved file brings it back')
+  for (let i = 0; i < 2; i++) await restore(archive)
+  t.equal(readdirSync(directory).length, 3, 'the oldest file is deleted')
+
+  await send('PUT', 'kv/newer', {})
+  rmSync(directory, { recursive: true })
+  writeFileSync(directory, '')
+  t.match(await restore(archive), /^The replaced state was not saved/)
+  t.notOk(tables.kv('newer').value, 'the restore is complete without it')
+})
 
 t.test('deleted peerings return only with the flag, and their revoked shares not even then', async t => {
   const { send, save, shares, peerings, tables } = await scene(t)

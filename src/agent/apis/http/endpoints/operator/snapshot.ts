@@ -4,7 +4,7 @@
  * that key. No response contains the cluster key.
  */
 import { pipeline } from 'node:stream'
-import { commandsIn, plainText } from '../../../../../lib/text/advice.ts'
+import { type AdviceText, commandsIn, plainText } from '../../../../../lib/text/advice.ts'
 import { isHostOfUp } from '../../../../../mesh/catalog/single-host.ts'
 import type { RestoreReport } from '../../../../../wire/sharing/access-report.ts'
 import { watchFiles } from '../../../../operations/access/restored-files.ts'
@@ -43,17 +43,24 @@ async function restore(call: ServerCall) {
   refusePeer(call, shared)
   const accessNotes = watchRestore(call)
   const fileNotes = await watchFiles({ tables: call.unfiltered, appliedFiles: call.agent.appliedFiles, config: call.agent.config })
+  let replaced: AdviceText | undefined
   const notes = await call.agent.backup.restore(call.upload!, {
     keyProof: call.query.get('key-proof'),
     isManagement: isManagement(call),
     withDeleted: call.query.has('with-deleted'),
+    onSaved: note => (replaced = note),
   })
   // Plan the files first, before their follower applies them.
   const ofFiles = await fileNotes()
   notes.push(...(await accessNotes()), ...ofFiles)
   if (isHostOfUp(call.agent.config.nodeMeta)) notes.unshift('First give the proxies of this host their restored tokens: isthmus up')
   const Lines = notes.map(plainText)
-  if (call.query.get('format') === 'json') return json({ Lines, Commands: commandsIn(...notes) } satisfies RestoreReport)
+  if (call.query.get('format') === 'json')
+    return json({
+      Lines,
+      Replaced: replaced && plainText(replaced),
+      Commands: commandsIn(...notes, replaced ?? ''),
+    } satisfies RestoreReport)
   return Lines.length === 0 ? empty() : text(`${Lines.join('\n')}\n`, 200)
 }
 

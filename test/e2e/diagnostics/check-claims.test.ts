@@ -115,10 +115,8 @@ await t.test('a key source that fails is reported until it works', async t => {
   t.ok(await reported(west, /jwt-provider idp/, false), 'the problem ends')
 })
 
-await t.test('a reused name is reported with the access that it inherits', async t => {
-  await west.run('partition create --name team')
+await t.test('access for a missing partition is reported, also when that is created', async t => {
   await west.write('service-intentions', 'ops', { Sources: [{ Name: 'web', Partition: 'team', Action: 'allow' }] })
-  await west.run('partition delete team')
   await reported(west, /no partition team, but .* service-intentions\/ops/)
   t.match(await west.run('partition create --name team'), /in default already give access/)
 })

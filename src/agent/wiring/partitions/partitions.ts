@@ -7,6 +7,8 @@ import { Closing } from '../../../lib/closing.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
+import { actingAs } from '../../lib/actor.ts'
+import { removePartitionAccess } from '../../mesh/sharing/partition-access.ts'
 import type { PartitionRecords } from '../../state/catalog/partition-records.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { partitionsTopic } from '../../state/catalog/tables/topics.ts'
@@ -162,6 +164,10 @@ export class Partitions implements PartitionList, Duty {
         }
       }
       await ca.revoke(name)
+      for (const other of this.records.list().value) {
+        const parts = other.deletedAt ? undefined : this.get(other.name)
+        if (parts) await actingAs({ operation: 'partition delete' }, () => removePartitionAccess(name, parts))
+      }
       await this.records.remove(name, term.store)
       found.wired.logger.info('partition deleted')
     } catch (error) {

@@ -51,6 +51,42 @@ t.test('a full partition says what is in it; deleted, it leaves nothing to a new
   t.ok(Number(read.index) > Number(index), 'indexes go on')
 })
 
+t.test("a deletion ends the partition's access in the others, and keeps its denials", async t => {
+  const { admin, parts } = await cluster(t)
+  for (const Name of ['old', 'other']) await must(admin('PUT partition', { Name }))
+  const source = (Name: string, Partition: string, Action = 'allow') => ({ Name, Partition, Action })
+  const Entries = [
+    { Kind: 'sameness-group', Name: 'all', Members: [{ Partition: 'old' }, { Partition: 'other' }] },
+    {
+      Kind: 'exported-services',
+      Name: 'default',
+      Services: [{ Name: 'api', Consumers: [{ Partition: 'old' }, { SamenessGroup: 'all' }] }],
+    },
+    {
+      Kind: 'service-intentions',
+      Name: 'api',
+      Sources: [source('*', 'old'), source('cron', 'old', 'deny'), { Name: 'web', SamenessGroup: 'all', Action: 'allow' }],
+    },
+  ]
+  await must(admin('PUT isthmus/config', { Entries }))
+  await must(admin('PUT config?partition=other', { Kind: 'service-intentions', Name: 'db', Sources: [source('web', 'old')] }))
+  await must(admin('DELETE partition/old'))
+  await eventually(async () => (await admin('partition/old')).status === 404)
+  const [exports, intentions] = [
+    parts.tables.configEntry('exported-services', 'default'),
+    parts.tables.configEntry('service-intentions', 'api'),
+  ]
+  t.same(
+    exports.value!.services.flatMap(row => row.consumers.map(each => each.partition)),
+    ['other'],
+  )
+  t.same(intentions.value!.sources.map(each => `${each.partition}/${each.name} ${each.action}`).sort(), [
+    'old/cron deny',
+    'other/web allow',
+  ])
+  t.same(await must(admin('config/service-intentions?partition=other')), [], 'an entry without other sources is deleted')
+})
+
 t.test('records, secrets and indexes are the same after a restart', async t => {
   const dir = t.testdir()
   const first = await agentWithHttp({ acl: enforced, dir })

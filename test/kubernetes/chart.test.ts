@@ -34,7 +34,12 @@ function render(values: string) {
 const item = (key: string, path = key) => ({ key, path })
 
 t.test("ca.anchorSecret replaces the ca.crt of the issuer's Secret", { skip }, async t => {
-  t.strictSame(render('ca.existingSecret=issuer').caVolume, { name: 'ca', secret: { secretName: 'issuer' } }, 'by default, it is used')
+  t.throws(() => render('ca.existingSecret=issuer'), /may be your company's root/, 'it is not used unasked')
+  t.strictSame(
+    render('ca.existingSecret=issuer,ca.useCaCrtAsAnchor=true').caVolume,
+    { name: 'ca', secret: { secretName: 'issuer' } },
+    'it is used on request',
+  )
   t.strictSame(
     render('ca.existingSecret=issuer,ca.anchorSecret=anchor').caVolume.projected.sources,
     [

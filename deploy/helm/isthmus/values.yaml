@@ -19,8 +19,10 @@ networkPolicies: false
 ca:
   # A Secret with an issuer of your company's CA, as cert-manager writes it: tls.crt, tls.key and ca.crt.
   existingSecret: ''
-  # A Secret whose tls.crt is this cluster's anchor. Default: the ca.crt above, which may be the root of the whole company.
+  # A Secret whose tls.crt is this cluster's anchor. existingSecret needs this, or useCaCrtAsAnchor.
   anchorSecret: ''
+  # true makes the ca.crt above the anchor. If that is your company's root, every CA below it can issue this cluster's identities.
+  useCaCrtAsAnchor: false
 
 server:
   # Default: 1, or 3 with etcd.

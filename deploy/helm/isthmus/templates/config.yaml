@@ -15,6 +15,9 @@
 {{- $_ = set $settings "webhookPort" (.Values.server.webhookPort | default 9443) }}
 {{- $config := deepCopy .Values.server.config }}
 {{- if (.Values.ca).existingSecret }}
+{{- if not (or .Values.ca.anchorSecret .Values.ca.useCaCrtAsAnchor) }}
+{{- fail "the ca.crt of ca.existingSecret may be your company's root, below which every CA could issue this cluster's identities: set ca.anchorSecret to a Secret with this cluster's own anchor, or keep that ca.crt with --set ca.useCaCrtAsAnchor=true" }}
+{{- end }}
 {{- $files := dict "anchor_file" "/etc/isthmus-ca/ca.crt" "cert_file" "/etc/isthmus-ca/tls.crt" "key_file" "/etc/isthmus-ca/tls.key" }}
 {{- $config = merge $config (dict "connect" (dict "ca_provider" "files" "ca_config" $files)) }}
 {{- else if (.Values.ca).anchorSecret }}

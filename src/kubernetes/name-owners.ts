@@ -1,7 +1,7 @@
 /**
  * Records which Kubernetes namespace owns each service name. The catalog has no namespaces, so a name belongs to the first namespace that
- * uses it. Owners are stored in a ConfigMap, by compare-and-set. Only the cluster's administrator releases or reassigns a name, because
- * intentions that mention the name outlive its pods.
+ * uses it, unless someone else has already given it access. Owners are stored in a ConfigMap, by compare-and-set. Only the cluster's
+ * administrator releases or reassigns a name, because intentions that mention the name outlive its pods.
  */
 import type { Tables } from '../agent/state/catalog/tables/tables.ts'
 import { MeshError } from '../lib/errors.ts'
@@ -9,7 +9,7 @@ import { KeyedMutex } from '../lib/keyed-mutex.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import { hasStatus, type KubeClient } from './api/client.ts'
 import { corePath, type ConfigMap } from './api/objects.ts'
-import { isUsedElsewhere } from './name-uses.ts'
+import { foreignGrantTo, isUsedElsewhere } from './name-uses.ts'
 import { checkServiceName, isQualifiedForAnother } from './service-names.ts'
 import { partitionOfNamespace, type Settings } from './settings.ts'
 
@@ -50,6 +50,8 @@ export class NameOwners {
     if (isQualifiedForAnother(service, namespace)) return 'is reserved for the namespace that it names'
     const tables = this.#sources.tablesOf(partitionOfNamespace(this.#settings, namespace))
     if (tables && isUsedElsewhere(tables, service, namespace)) return 'is in use outside this namespace'
+    const grant = tables && foreignGrantTo(service, namespace, tables, this.#allTables())
+    if (grant) return `has access by ${grant}, and the ConfigMap ${namesConfigMap} does not assign it to this namespace`
     const count = Object.values(record?.data ?? {}).filter(each => each === namespace).length
     return count >= maxNames ? `exceeds the limit of ${maxNames} for a namespace` : undefined
   }
@@ -82,6 +84,11 @@ export class NameOwners {
         }
       }
     })
+  }
+
+  #allTables(): Tables[] {
+    const others = this.#sources.tablesOf(defaultPartition)?.partitions().value ?? []
+    return [defaultPartition, ...others.map(each => each.name)].flatMap(name => this.#sources.tablesOf(name) ?? [])
   }
 
   #key(service: string, namespace: string): string {

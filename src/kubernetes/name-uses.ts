@@ -4,7 +4,10 @@ import { isObject } from '../lib/shape.ts'
 import { configEntryName } from '../mesh/validation/config-entry-check.ts'
 import { isOfCommand, resourcesOfItem } from '../mesh/sharing/claims.ts'
 import type { ConfigEntry } from '../mesh/config/config-entry.ts'
-import { entryOfItems, hasItems, itemsOf, type Item } from '../mesh/sharing/entry-items.ts'
+import { entryOfItems, hasItems, itemsOf, type Item, type ItemEntry } from '../mesh/sharing/entry-items.ts'
+import type { IntentionSource } from '../mesh/config/intention-entry.ts'
+import { groupOf } from '../mesh/sharing/group-expansion.ts'
+import { grantsAccess } from '../mesh/sharing/shares.ts'
 import { podMeta } from '../mesh/catalog/kubernetes.ts'
 import { isSameName } from '../mesh/names/service-name.ts'
 import { sourceMeta } from './resources/status.ts'
@@ -53,7 +56,38 @@ function matchesAll(match: object): boolean {
  */
 export function foreignRuleFor(tables: Tables, service: string, namespace: string): string | undefined {
   const entry = tables.configEntries().value.find(each => mentions(each, service) && mentions(foreignPart(each, namespace), service))
-  if (entry) return `${entry.kind}/${configEntryName(entry)}`
+  return entry ? `${entry.kind}/${configEntryName(entry)}` : shareOfPeerFor(tables, service)
+}
+
+/**
+ * Describes a rule that lets this caller of the partition `own` call something, and was not written by this namespace. Returns undefined if
+ * none exists.
+ */
+export function foreignGrantTo(caller: string, namespace: string, own: Tables, partitions: readonly Tables[]): string | undefined {
+  const isImport = (item: Item) => item.type === 'import' && isSameName(item.caller ?? '', caller)
+  const imports = own
+    .configEntries('imported-services')
+    .value.find(entry => itemsOf(entry).some(item => isImport(item) && isForeign(entry, item, namespace)))
+  if (imports) return `imported-services/${imports.name}`
+  for (const tables of partitions)
+    for (const entry of tables.configEntries('service-intentions').value) {
+      const grants = entry.sources.filter(
+        each =>
+          !each.peer &&
+          (each.partition || tables.partitionName) === own.partitionName &&
+          isSameName(each.name, caller) &&
+          grantsAccess(each),
+      )
+      // A claim names a source as it was written, so with its sameness group.
+      const written = (source: IntentionSource) =>
+        groupOf(source) ? { ...source, partition: undefined, samenessGroup: groupOf(source) } : source
+      if (grants.some(each => isForeign(entry, { type: 'source', source: written(each) }, namespace)))
+        return tables === own ? `service-intentions/${entry.name}` : `an intention of the partition ${tables.partitionName}`
+    }
+  return shareOfPeerFor(own, caller)
+}
+
+function shareOfPeerFor(tables: Tables, service: string): string | undefined {
   const peering = tables.peerings().value.find(each => each.terms?.grants.some(({ caller }) => isSameName(caller, service)))
   return peering && `a share of the peer ${peering.name}`
 }
@@ -61,8 +95,15 @@ export function foreignRuleFor(tables: Tables, service: string, namespace: strin
 /** Returns the entry without the items that only this namespace's resources define. */
 function foreignPart(entry: ConfigEntry, namespace: string): ConfigEntry | undefined {
   if (!hasItems(entry)) return entry.meta?.[sourceMeta]?.startsWith(`${namespace}/`) ? undefined : entry
-  const isForeign = (item: Item) => isOfCommand(entry, item) || resourcesOfItem(entry, item).some(by => by.split('/')[1] !== namespace)
-  return entryOfItems(entry.kind, entry.name, itemsOf(entry).filter(isForeign))
+  return entryOfItems(
+    entry.kind,
+    entry.name,
+    itemsOf(entry).filter(item => isForeign(entry, item, namespace)),
+  )
+}
+
+function isForeign(entry: ItemEntry, item: Item, namespace: string): boolean {
+  return isOfCommand(entry, item) || resourcesOfItem(entry, item).some(by => by.split('/')[1] !== namespace)
 }
 
 /**

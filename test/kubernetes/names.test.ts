@@ -5,7 +5,7 @@ import { PodNames } from '../../src/kubernetes/inject/pod-names.ts'
 import { isQualifiedForAnother, nameProblem, qualifiedName, workloadOf } from '../../src/kubernetes/service-names.ts'
 import { configEntryKinds, type ConfigEntryKind } from '../../src/mesh/config/config-entry.ts'
 import { eventually } from '../support/until.ts'
-import { startScene } from './scene.ts'
+import { namesPath, startScene } from './scene.ts'
 
 t.test("a workload's name is the same for all of its pods", async t => {
   const of = (metadata: PodTemplate['metadata'] & object) => workloadOf({ metadata, spec: { containers: [] } })
@@ -65,8 +65,8 @@ t.test("a pod never takes another's name or access", async t => {
   await t.resolves(addPod('staging', 'cache-in-ns-staging').login())
   t.match(choose('cache', 'shop', true), { notice: /another workload is called cache/ }, 'a derived name does not join another workload')
 
-  t.match(choose('billing', 'shop', true), { notice: /service-intentions\/vault mentions billing/ }, 'a derived name inherits no access')
-  t.same(choose('billing', 'shop'), { service: 'billing' }, 'a chosen name does')
+  t.match(choose('vault', 'shop', true), { notice: /service-intentions\/vault mentions vault/ }, 'a derived name inherits no entry')
+  t.same(choose('vault', 'shop'), { service: 'vault' }, 'a chosen name does')
   await apply('shop', 'serviceintentions/api', { destination: { name: 'api' }, sources: [{ name: 'web', action: 'allow' }] })
   t.same(choose('web', 'shop', true), { service: 'web' }, "the namespace's own rules are meant for its workloads")
 
@@ -81,6 +81,39 @@ t.test("a pod never takes another's name or access", async t => {
     await t.rejects(addPod('shop', alias).login(), /in use outside this namespace/)
   }
   t.same(choose('partly', 'shop'), { service: 'partly' }, 'a service with a router is no alias')
+})
+
+t.test('a name that someone else has given access needs a reservation', async t => {
+  const { api, parts, cluster, addPod, apply } = await startScene(t)
+  const write = (entry: { kind: ConfigEntryKind; [field: string]: unknown }, to = parts.configEntries) =>
+    to.write(configEntryKinds[entry.kind].parse(entry))
+  const allow = (name: string, more = {}) => ({ name, action: 'allow', ...more })
+  await parts.partitions.records.create('team', '')
+  await write({
+    kind: 'service-intentions',
+    name: 'vault',
+    sources: [allow('billing'), allow('free', { peer: 'west' }), { name: 'free', action: 'deny' }],
+  })
+  await write(
+    { kind: 'service-intentions', name: 'db', sources: [allow('report', { partition: 'default' }), allow('free')] },
+    parts.partitions.get('team')!.configEntries,
+  )
+  await write({ kind: 'imported-services', name: 'west', services: [{ name: 'stock', callers: ['orders'] }] })
+  await write({ kind: 'sameness-group', name: 'all', includeLocal: true })
+  await apply('shop', 'serviceintentions/api', {
+    destination: { name: 'api' },
+    sources: [allow('web'), allow('cart', { samenessGroup: 'all' })],
+  })
+  for (const name of ['billing', 'report', 'orders', 'web', 'cart']) {
+    t.equal(new PodNames(cluster).choose({ name, isDerived: false }, 'staging', true).service, `${name}-in-ns-staging`)
+    await t.rejects(addPod('staging', name).login(), /has access by .*isthmus-names/, `a pod cannot log in as ${name}`)
+  }
+  t.match(await apply('staging', 'servicedefaults/billing', {}), /^False .*has access by/, 'a resource cannot claim it either')
+  await t.resolves(addPod('staging', 'free').login(), 'a denial, or a caller of another cluster or partition, is no access')
+  for (const name of ['web', 'cart']) t.equal(cluster.names.refusal(name, 'shop'), undefined, `its own rule leaves ${name} to a namespace`)
+  api.put(namesPath, { data: { billing: 'staging' } })
+  await eventually(() => cluster.names.owns('billing', 'staging'))
+  await t.resolves(addPod('staging', 'billing').login(), 'a reserved name works')
 })
 
 t.test('a pod with a qualified name gets an event', async t => {

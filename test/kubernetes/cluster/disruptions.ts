@@ -15,6 +15,7 @@ import {
   pods,
   provideLoadBalancer,
   provideVolume,
+  reserve,
   resource,
   responds,
   rolledOut,
@@ -187,6 +188,7 @@ t.test('three servers on etcd dial a peer, and survive the loss of their leader'
   const values = `image=${image},datacenter=north,meshGateway.replicas=1,server.etcd.endpoints={${url}}`
   await Promise.all([sh(`helm install ${chart} --set '${values}' --wait`), provideLoadBalancer()])
 
+  await reserve('client', 'default')
   await sh(`isthmus peering generate-token --name north > data; ${secret} west --from-file data`)
   await sh('isthmus services export --name api --consumer-peers north')
   const intentions = { Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'client', Peer: 'north', Action: 'allow' }] }

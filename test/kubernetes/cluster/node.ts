@@ -93,6 +93,10 @@ export const resource = (kind: string, name: string, spec: object) => ({
   spec,
 })
 
+/** Assigns a name to a namespace, which that needs if someone else gives the name access first. */
+export const reserve = (name: string, owner: string) =>
+  sh(`kubectl patch -n isthmus configmap/isthmus-names --type merge -p '${JSON.stringify({ data: { [name]: owner } })}'`)
+
 export function allow(name: string, ...sources: string[]): object {
   const allowed = sources.map(each => ({ name: each.split('@')[0], peer: each.split('@')[1], action: 'allow' }))
   return resource('ServiceIntentions', name, { destination: { name }, sources: allowed })

@@ -13,6 +13,7 @@ import {
   pod,
   pods,
   refused,
+  reserve,
   resource,
   responds,
   rolledOut,
@@ -39,6 +40,7 @@ async function responders(url: string): Promise<string> {
 
 t.test('http://api crosses the mesh, without a mounted account token (linkerd2#2843)', { bail: true }, async t => {
   await namespace('shop', enabled)
+  await reserve('strict', 'strict')
   const defaults = resource('ServiceDefaults', 'api', { protocol: 'http' })
   await apply('shop', account('api'), workload('Deployment', 'api', { replicas: 2 }), service('api'), defaults)
   const caller = await startPod('shop', 'client', { annotations: { 'consul.hashicorp.com/connect-service-upstreams': 'api:9191' } })

@@ -2,7 +2,23 @@
 import { join } from 'node:path'
 import t from 'tap'
 import { encodeInvitation } from '../../../src/wire/sharing/invitation.ts'
-import { account, apply, chart, image, isthmus, listOf, namespace, pod, resource, responds, sh, startPod, wait, workDir } from './node.ts'
+import {
+  account,
+  apply,
+  chart,
+  image,
+  isthmus,
+  listOf,
+  namespace,
+  pod,
+  reserve,
+  resource,
+  responds,
+  sh,
+  startPod,
+  wait,
+  workDir,
+} from './node.ts'
 
 const lab = `KUBE_DIR=${join(workDir, 'north')} KUBE_NUMBER=1 "$CHECKOUT/test/kubernetes/cluster/kube.sh"`
 const north = (command: string, input?: string) => sh(`${lab} in ${command}`, input)
@@ -53,6 +69,7 @@ t.test('two Kubernetes clusters peer, and call each other through Share resource
     resource('PeeringDialer', 'east', peering),
     resource('PeerPolicy', 'east', { shareFrom: ['default'] }),
   )
+  await reserve('orders', 'trade')
   await applyInNorth(
     'default',
     account('stock'),

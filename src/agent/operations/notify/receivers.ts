@@ -37,6 +37,7 @@ function adaptiveCard(lines: string[]): object {
   const blocks = lines.flatMap(line => line.split('\n')).map(text => [{ type: 'TextRun', text: text.replaceAll('`', '') }])
   return {
     contentType: 'application/vnd.microsoft.card.adaptive',
+    contentUrl: null,
     content: { type: 'AdaptiveCard', version: '1.2', body: blocks.map(inlines => ({ type: 'RichTextBlock', inlines })) },
   }
 }

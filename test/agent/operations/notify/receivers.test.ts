@@ -64,6 +64,7 @@ t.test('Teams gets an Adaptive Card without markup', async t => {
       ['message', [{ contentType: 'application/vnd.microsoft.card.adaptive', content: { type: 'AdaptiveCard' } }]],
       url,
     )
+    t.equal(attachments[0].contentUrl, null, 'with the field that the schema of the workflow requires')
     t.ok(Buffer.byteLength(JSON.stringify(attachments)) < 28_000, 'within its limit')
     t.notMatch(JSON.stringify(attachments), '"TextBlock"', 'in elements that render no Markdown')
     t.equal(Began.length, 7, 'another workflow at that host still gets the lists')

@@ -165,6 +165,7 @@ export abstract class ProxyBase implements RunningProxy {
     if (options.sockets) quotaHandover.add(options.proxyId, this.quotaCounters)
     this.#source = options.sockets
     this.#outlets = new MetricsOutlets({ read: () => this.status.metrics(), sockets: this.sockets, logger: this.logger })
+    this.metrics.gauges.unboundOutlet = () => this.#outlets.unboundAddress ?? this.#source?.unboundOutlet?.()
     this.#isShared = shared !== undefined
     this.#admin = options.admin
     this.#report = options.report

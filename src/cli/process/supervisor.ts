@@ -286,7 +286,14 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     if (this.#ending) return
     const socketName = scope === undefined ? metricsSocket : scopedName(scope, metricsSocket)
     const read = () => this.#status().metrics(scope)
-    const outlets = this.#outlets.get(scope) ?? new MetricsOutlets({ read, sockets: this.#own, socketName, logger: this.#options.logger })
+    const onChange = () => {
+      const unboundOutlet = this.#outlets.get(scope)?.unboundAddress ?? null
+      for (const worker of this.#workers.values()) send(worker, { unboundOutlet, scope })
+    }
+    // A restarted worker has missed the earlier messages.
+    if (this.#outlets.get(scope)?.unboundAddress) onChange()
+    const outlets =
+      this.#outlets.get(scope) ?? new MetricsOutlets({ read, sockets: this.#own, socketName, onChange, logger: this.#options.logger })
     this.#outlets.set(scope, outlets)
     if (settings) return outlets.apply(settings)
     this.#outlets.delete(scope)

@@ -43,6 +43,7 @@ export type ToWorker =
   | Passed
   | { refusesCallers: boolean }
   | { isRestarting: boolean }
+  | { unboundOutlet: string | null; scope: string | undefined }
   | { usage: UsageReport }
   | { beginDrainMs: number; id: number }
   | { end: 'drain' | 'handOver'; drainMs?: number | undefined }
@@ -72,6 +73,7 @@ export async function runWorker(
       else if ('question' in message) void answer(proxy, message)
       else if ('beginDrainMs' in message)
         void Promise.resolve(proxy?.beginDrain?.(message.beginDrainMs)).then(value => send({ answers: message.id, value }))
+      else if ('unboundOutlet' in message) sockets.unboundOutlets.set(message.scope, message.unboundOutlet)
       else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
       else if ('isRestarting' in message) {
         proxy?.setRestarting?.(message.isRestarting)
@@ -105,6 +107,7 @@ class SupervisedSockets implements SocketSource {
   readonly succeeds = false
   readonly siblings: Siblings = { send: usage => send({ usage }) }
   readonly firstWorker = firstWorkerLink()
+  readonly unboundOutlets = new Map<string | undefined, string | null>()
   readonly #outlets = new Map<string | undefined, OutletSettings>()
   readonly #waiting = new Map<string, ((granted: Granted) => void)[]>()
 
@@ -151,6 +154,10 @@ class SupervisedSockets implements SocketSource {
     if (outlets) this.#outlets.set(scope, outlets)
     else this.#outlets.delete(scope)
     send({ outlets: outlets ?? null, ...(scope && { scope }) })
+  }
+
+  unboundOutlet(scope?: string): string | undefined {
+    return this.unboundOutlets.get(scope) ?? undefined
   }
 
   settled(): void {

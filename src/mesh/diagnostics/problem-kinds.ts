@@ -75,6 +75,7 @@ const rows = {
   'certificate-staged': { section: 'certificates' },
   'certificate-shared': { section: 'certificates' },
   'proxy-detached': { section: 'traffic' },
+  'metrics-unserved': { section: 'traffic', seenIn: 'reports' },
   'notify-failing': { section: 'agent' },
   'memory-small': { section: 'agent' },
   'server-down': { section: 'agent' },

@@ -46,6 +46,8 @@ export interface SocketSource {
    * process, `scope` is the proxy id, and a last call without settings follows when that sidecar ends.
    */
   outlets?(settings: OutletSettings | undefined, scope?: string): void
+  /** Returns the address for Prometheus while that other process cannot bind it. */
+  unboundOutlet?(scope?: string): string | undefined
   /** The channel to the other workers. Set only in a worker. */
   readonly siblings?: Siblings
   /** Passes connections to the first worker. Set only in a worker. */

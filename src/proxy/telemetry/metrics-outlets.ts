@@ -20,6 +20,8 @@ export interface MetricsOutletsOptions {
   sockets: ListeningSockets
   /** The name under which the listening socket is registered. Default: `metricsSocket`. */
   socketName?: string
+  /** Called when `unboundAddress` has changed. */
+  onChange?: () => void
   logger: Logger
 }
 
@@ -36,6 +38,11 @@ export class MetricsOutlets {
 
   constructor(options: MetricsOutletsOptions) {
     this.#options = options
+  }
+
+  /** The address for Prometheus, while it cannot be bound. */
+  get unboundAddress(): string | undefined {
+    return this.#port?.unboundAddress
   }
 
   apply(settings: OutletSettings): void {
@@ -90,6 +97,7 @@ export class MetricsOutlets {
 type Address = NonNullable<MetricsSettings['scrape']>
 
 class ScrapePort {
+  unboundAddress: string | undefined
   readonly #text: () => Promise<string>
   readonly #options: MetricsOutletsOptions
   #server: Server | undefined
@@ -106,9 +114,16 @@ class ScrapePort {
   async close(): Promise<void> {
     this.#closed = true
     clearTimeout(this.#retry)
+    this.#setUnbound(undefined)
     if (!this.#server) return
     this.#options.sockets.release(this.#server)
     await (this.#closing ??= closeAfterRequests(this.#server))
+  }
+
+  #setUnbound(address: string | undefined): void {
+    if (address === this.unboundAddress) return
+    this.unboundAddress = address
+    this.#options.onChange?.()
   }
 
   async #listen(at: Address): Promise<void> {
@@ -117,11 +132,13 @@ class ScrapePort {
     if (sockets.stopped) return
     try {
       this.#server = await sockets.listen(socketName, { address: at.host, port: at.port }, () => scrapeServer(this.#text))
+      this.#setUnbound(undefined)
       this.#server.on('error', error => logger.warn({ address, error: error.message }, 'accepting a connection failed'))
       if (this.#closed) await this.close()
       else logger.info({ address }, 'serving metrics for Prometheus')
     } catch (error) {
       if (this.#closed) return
+      this.#setUnbound(address)
       const next = 'give each proxy of this host an address of its own in its Config; retrying'
       if (!this.#retry) logger.warn({ address, error: messageOf(error) }, `cannot listen on envoy_prometheus_bind_addr: ${next}`)
       this.#retry = setTimeout(() => void this.#listen(at), retryMs).unref()

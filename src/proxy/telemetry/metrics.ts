@@ -130,6 +130,7 @@ export class ProxyMetrics {
     cacheStale: (): number => 0,
     /** Names of the upstreams whose port cannot be bound. */
     unbound: (): readonly string[] => [],
+    unboundOutlet: (): string | undefined => undefined,
     isBinding: (): boolean => false,
     /** The faults of the names of `up --dns`; undefined unless this sidecar has checked them. */
     namesFaults: (): NamesFault[] | undefined => undefined,

@@ -205,6 +205,8 @@ export const TrafficReport = z.object({
   countsServed: z.boolean().optional(),
   /** Upstreams whose local port cannot be bound. */
   unbound: z.array(z.object(otherEnd)).max(reportLimits.upstreams).optional(),
+  /** The address of `envoy_prometheus_bind_addr`, if it cannot be bound. */
+  unboundMetrics: name.optional(),
   /** True while a sidecar has not tried all its ports, so that `unbound` is incomplete. */
   isBinding: z.boolean().optional(),
   /** Recent inbound call and error rates for each peer. The row with an empty `peer` covers all callers. */

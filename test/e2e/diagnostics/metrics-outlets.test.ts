@@ -30,11 +30,13 @@ t.test('the metrics of a proxy go where proxy-defaults say', async t => {
   writeFileSync(file, JSON.stringify({ service: { name: 'web', port, connect: { sidecar_service: { port: sidecar, proxy } } } }))
   await cluster.proxy('web', 'sidecar', '--service', file, '--node', 'box', '--address', '127.0.0.1', '--workers', '2')
   await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port: port, Connect: { SidecarService: {} } })
-  const api = await cluster.proxy('api', 'sidecar', '--for', 'api')
+  const api = await cluster.proxy('api', 'sidecar', '--for', 'api', '--workers', '2')
   await t.resolves(
     eventually(() => api.log().includes('cannot listen on envoy_prometheus_bind_addr')),
     'a second proxy of the host serves without the port',
   )
+  const isReported = async () => /A proxy of api on \S+ cannot listen on .* so Prometheus lacks/.test((await cluster.cli('top')).stdout)
+  await t.resolves(until('that is a problem', isReported))
   await until('a request crosses', async () => (await call(upstream, '/')).status === 200)
   await Promise.all(Array.from({ length: 19 }, () => call(upstream, '/')))
 
@@ -51,4 +53,5 @@ t.test('the metrics of a proxy go where proxy-defaults say', async t => {
   t.notMatch(cluster.proxies.get('web')!.log(), 'cannot listen')
   await defaults({})
   await until('the port is closed', () => scraped().then(() => false, Boolean))
+  await t.resolves(until('the problem ends', async () => !(await isReported())))
 })

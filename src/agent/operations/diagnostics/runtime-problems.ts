@@ -3,6 +3,7 @@ import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { mayReadEntry } from '../../../mesh/acl/entry-permissions.ts'
+import { podCheck } from '../../../mesh/catalog/kubernetes.ts'
 import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import { shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
@@ -15,6 +16,7 @@ export function* runtimeProblems({ services }: TrafficRows, scene: TrafficScene,
   for (const rows of services)
     yield* [...ofSilent(rows, scene), ...ofStalls(rows, by), ...ofRemaining(rows, by), ...ofKeys(rows, by), ...ofHost(rows, scene, by)]
   yield* ofCaches(services)
+  for (const rows of services) yield* ofMetricsPort(rows, scene)
   for (const name of new Set(by.allows('acl', 'read') ? scene.heard.flatMap(each => each.failingAuthMethods ?? []) : [])) {
     const text = `A server cannot fetch the keys of the auth method ${name}, so logins use the last keys, even revoked ones.`
     yield { kind: 'keys-unavailable', text, advice: "Repair the identity provider; the server's log has the error." }
@@ -95,6 +97,18 @@ function* ofCaches(services: readonly ServiceRows[]): Generator<Found> {
       text: `The cached rules of ${listed(proxies.map(each => each.service))} on ${node} can be neither updated nor deleted (${proxies[0]!.staleCache}). A restart while no server answers may undo revocations.`,
       advice: 'Make that directory writable, or repair its disk. The write is retried every few seconds.',
     }
+}
+
+/** A pod needs no such port, because it serves all its metrics at `podStatusPort`. */
+function* ofMetricsPort({ traffic: { service }, reports = [] }: ServiceRows, { tables }: TrafficScene): Generator<Found> {
+  const unbound = reports.filter(each => each.unboundMetrics && !tables.checkOf(each.node, podCheck.checkId))
+  if (unbound.length === 0) return
+  yield {
+    kind: 'metrics-unserved',
+    service,
+    text: `A proxy of ${service} on ${nodesOf(unbound)} cannot listen on ${unbound[0]!.unboundMetrics}, so Prometheus lacks its metrics.`,
+    advice: 'Give each proxy of that host its own envoy_prometheus_bind_addr, in the Config of its registration.',
+  }
 }
 
 function* ofKeys({ traffic: { service }, reports = [] }: ServiceRows, by: Authorizer): Generator<Found> {

@@ -16,7 +16,7 @@ const kinds = {
   /** Their advice has no command, or one that changes nothing. */
   withoutCommands: words(`
     app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
-    address-unreached app-on-one-host cache-stale import-down import-expiring update-lost memory-small notify-failing
+    address-unreached app-on-one-host cache-stale import-down import-expiring update-lost memory-small metrics-unserved notify-failing
     proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
     token-refused upstream-failover upstream-refusing upstream-slow target-left instance-ejected peer-unknown failover-omitted connections-remain`),
 }
@@ -119,6 +119,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'restore-plan': {
     'acl mode': 'with another ACL mode',
     evict: 'a restored token',
+    invite: 'an offboarded partner returns',
     'join-token revoke': 'with which a host can return',
     'peering offboard': 'a restored peering',
     'snapshot restore': 'a restore without the cluster key',

@@ -62,6 +62,7 @@ const table = `
   certificate-staged   server  state   posted
   certificate-shared   server  state   posted
   proxy-detached       server  state   posted
+  metrics-unserved     proxy   report  posted
   notify-failing       server  state   unposted
   memory-small         proxy   state   posted
   server-down          server  state   posted

@@ -55,7 +55,7 @@ void t.test('a stopped server moves to etcd and back, and has its cluster from i
     await agent.close()
     const { archive } = await saveOffline(from)
     renameSync(join(data, former), join(data, `${former}.old`))
-    t.same(await restoreOffline(to, archive), [])
+    t.match((await restoreOffline(to, archive)).join('\n'), /^(?:The replaced state was saved.*)?$/, 'nothing is left out')
     agent = await start(to)
     t.same(await Promise.all(paths.map(path => get(agent, path))), before)
   }

@@ -27,7 +27,7 @@ async function scene(t: Test) {
     return async (query = '') => (await send('PUT', `snapshot?format=json${query}`, archive)).Lines.join('\n') as string
   }
   const shares = async () => (await send('GET', 'isthmus/shares')).map((each: any) => `${each.Service} ${each.Caller}@${each.Peer}`)
-  return { ...agent.parts, request, send, save, shares }
+  return { ...agent.parts, store: agent.store, request, send, save, shares }
 }
 
 t.test('revoked shares and imports stay closed, and deleted entries and keys return', async t => {

@@ -2,6 +2,10 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
+import { boundaryLimits } from '../../src/mesh/explain/boundary-cases.ts'
+import { setLimits } from '../support/limits.ts'
+import { call } from '../support/processes.ts'
+import { root } from '../support/test-tokens.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { signingKey } from '../support/key-server.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
@@ -178,5 +182,25 @@ t.test('against an agent: cases of what it holds, and what a change would change
     const refused = await cli(['whatif', '-'], text)
     t.equal(refused.code, 1)
     t.match(refused.stderr, error)
+  }
+})
+
+t.test('whatif finds a denial among many services, and fails if it cannot test everything', async t => {
+  const agent = await agentWithHttp()
+  t.teardown(() => agent.close())
+  const cli = against(agent.url)
+  for (let i = 0; i < 500; i += 1) {
+    const body = { Node: 'apps', Address: '127.0.0.1', Service: { Service: `s${i}` } }
+    await call(agent.server.port, '/v1/catalog/register', { method: 'PUT', body, headers: { 'X-Consul-Token': root } })
+  }
+  const entry = (Name: string, source: string, Action: string) =>
+    JSON.stringify({ Kind: 'service-intentions', Name, Sources: [{ Name: source, Action }] })
+  await cli(['config', 'write', '-'], entry('*', '*', 'allow'))
+  t.match(await cli(['whatif', '-'], entry('s99', 's7', 'deny')), { code: 0, stdout: /^s7 -> s99 GET .*\n1 of \d+ tested/s })
+  t.match(await cli(['whatif', '-'], entry('*', '*', 'deny')), { code: 0, stdout: /\n500 of \d+ tested/ }, 'a denial on *')
+  setLimits(t, boundaryLimits as { cases: number }, { cases: 10 })
+  for (const format of ['pretty', 'json']) {
+    const result = await cli(['whatif', '--format', format, '-'], entry('s99', 's499', 'deny'))
+    t.match(result, { code: 1, stderr: /The result is incomplete/ }, format)
   }
 })

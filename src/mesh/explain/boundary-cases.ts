@@ -13,6 +13,7 @@ import { compileRegex } from '../match/header-match.ts'
 import type { Claims } from '../authorization/jwt.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
 import { nameKey, shown } from '../names/service-name.ts'
+import { namesByConsumer } from '../routing/exported.ts'
 import type { ServiceName } from './why-report.ts'
 
 export interface BoundaryCase {
@@ -119,8 +120,9 @@ function sourcesOf(sets: readonly EntrySet[], services: readonly string[], desti
   for (const set of sets) {
     const entries = destinations?.flatMap(name => set.get('service-intentions', name) ?? []) ?? set.all('service-intentions')
     for (const { sources } of entries) for (const { name, peer = '', partition } of sources) add(name, peer, partition)
-    for (const { services: rows } of set.all('exported-services')) {
-      for (const { consumers } of rows) for (const { peer = '', partition } of consumers) if (peer || partition) add('*', peer, partition)
+    for (const { peers, partitions } of set.all('exported-services').map(namesByConsumer)) {
+      for (const peer of peers.keys()) add('*', peer)
+      for (const partition of partitions.keys()) add('*', '', partition)
     }
   }
   for (const { peer, partition } of found.values()) if (peer || partition) add('*', peer, partition)

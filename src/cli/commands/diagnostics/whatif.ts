@@ -3,8 +3,12 @@ import type { Command } from 'commander'
 import { UserError } from '../../../lib/user-error.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { restrictionWarnings } from '../../../mesh/validation/restrictions.ts'
-import type { EntryName } from '../../../mesh/validation/entry-set.ts'
-import { gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../../mesh/explain/what-if.ts'
+import type { EntryName, EntrySet } from '../../../mesh/validation/entry-set.ts'
+import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
+import { isSameJson } from '../../../lib/collections/same-json.ts'
+import { boundaryLimits, otherService, type CaseScope } from '../../../mesh/explain/boundary-cases.ts'
+import { importCalls } from '../../../mesh/explain/import-cases.ts'
+import { affectedNames, gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../../mesh/explain/what-if.ts'
 import type { Outcome } from '../../../mesh/explain/outcome.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import { agentEntries, agentRevocations, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
@@ -18,6 +22,8 @@ import { type FileEntry, readEntries, refuseDuplicates } from '../catalog/config
 import { previewWrite } from '../../../mesh/access/preview-write.ts'
 
 const maxPrinted = 100
+const maxListedPairs = 10_000
+const indexFields = new Set(['createIndex', 'modifyIndex'])
 
 export function registerWhatif(program: Command, context: CliContext): void {
   const what = 'Show which calls would get a different result if config entries were written or deleted'
@@ -36,20 +42,31 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const revocations = await agentRevocations(client)
     const { after, notes } = previewWrite(entries, { write, remove, datacenter: cluster.datacenter, revocations: revocations ?? new Map() })
     const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
-    const found = await runInSlices(
-      whatIf(entries, after, services, { ...cluster, registered: needsMesh ? await registeredServices(client) : undefined }),
-    )
+    const registered = needsMesh ? await registeredServices(client) : undefined
+    const found = await runInSlices(whatIf(entries, after, services, { ...cluster, registered }, scopeOf(entries, after, services)))
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
     if (!revocations) notes.push('revocations were ignored, because this token lacks mesh:read or peering:read')
     const warnings = [...notes, ...restrictionWarnings(entries, after)]
-    if (format !== 'json') return say(context, [changeText(found), ...warnings].join('\n'))
-    say(context, JSON.stringify(found.changed.map(changeView)))
-    for (const warning of warnings) context.stderr.write(`Warning: ${warning}\n`)
+    if (format === 'json') {
+      say(context, JSON.stringify(found.changed.map(changeView)))
+      for (const warning of [...gapsOf(found), ...warnings]) context.stderr.write(`Warning: ${warning}\n`)
+    } else say(context, [changeText(found), ...warnings].join('\n'))
+    if (found.cut) throw new UserError('The result is incomplete, so other calls may change too. Preview fewer entries at a time.')
   })
   withFormat(command).argument(
     '[files...]',
     'files or directories of config entries, or a file with write: [ENTRY...] and delete: [{Kind, Name}...]; - for standard input',
   )
+}
+
+/** Tests only the services that the differing entries affect. */
+function scopeOf(before: EntrySet, after: EntrySet, services: readonly string[]): CaseScope {
+  const all = [before, after].flatMap(set => Array.from(set.entries(), entry => ({ kind: entry.kind, name: configEntryName(entry) })))
+  const differing = all.filter(({ kind, name }) => !isSameJson(before.get(kind, name), after.get(kind, name), indexFields))
+  const names = affectedNames(before, after, differing)
+  // One placeholder stands for all callers that no rule names. They are listed singly only while they are few.
+  const callers = (names?.size ?? services.length) * services.length <= maxListedPairs ? services : []
+  return { names, callersOf: () => callers, calls: importCalls([before, after], callers, otherService), maxCases: boundaryLimits.cases }
 }
 
 /** Returns the partition that the entries or --partition name. Throws if they name different partitions. */

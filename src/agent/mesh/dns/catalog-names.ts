@@ -10,6 +10,7 @@ import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 import type { GroupLookup } from '../../../mesh/catalog/prepared-query.ts'
 import type { InstanceKind, NamedInstance, NamedQuery } from '../../../wire/dns/remote-names.ts'
 import type { Resolver } from '../../identity/acl/resolver.ts'
+import { addressOfName } from '../../state/catalog/member-addresses.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Reading } from '../../state/catalog/tables/topics.ts'
 import { VisibleTables, type ReadTables } from '../../state/catalog/tables/visible-tables.ts'
@@ -120,7 +121,7 @@ export class CatalogNames implements Names {
   }
 
   virtualAddress(service: string, peer: string): Found<string | undefined> {
-    return this.#options.tables.virtualIp(service, peer)
+    return addressOfName(this.#options.tables, service, peer)
   }
 
   reverse(address: string): string | undefined {

@@ -12,6 +12,7 @@ import {
   type NameSubject,
   parseGroupLookup,
 } from '../../../wire/dns/remote-names.ts'
+import { addressOfName } from '../../state/catalog/member-addresses.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { ReadTables } from '../../state/catalog/tables/visible-tables.ts'
 import { readInstances } from './catalog-names.ts'
@@ -98,7 +99,7 @@ export function seesAll(all: ReadTables, visible: ReadTables, subject: NameSubje
 
 function rawOf(tables: ReadTables, { kind, peer, name }: NameSubject): unknown {
   if (kind === 'service' || kind === 'connect' || kind === 'ingress') return readInstances(tables, kind, name, peer).value
-  return kind === 'virtual' ? tables.virtualIp(name, peer).value : tables.node(name).value
+  return kind === 'virtual' ? addressOfName(tables, name, peer).value : tables.node(name).value
 }
 
 export function write(value: NameAnswer<NameKind>): WrittenAnswer {

@@ -7,6 +7,7 @@ import { hashText } from '../../../mesh/balance/hash.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { names, type UpstreamName } from '../../../mesh/snapshot/snapshot.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
+import { serviceAtMemberAddress } from '../../state/catalog/member-addresses.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 type WithTables = Pick<SnapshotContext, 'tables'>
@@ -28,8 +29,10 @@ export function derivedAddress(name: UpstreamName, builder: SnapshotBuilder, con
   return candidates.length === 1 && !builder.read(reservations.at(address)) ? address : undefined
 }
 
-/** Returns the service that has a virtual address, whether that is derived or from the catalog. */
+/** Returns the service that has a virtual address, whether that is derived, a member's or from the catalog. */
 export function ownerOfAddress(address: string, builder: SnapshotBuilder, context: WithTables): UpstreamName | undefined {
+  const service = builder.read(serviceAtMemberAddress(context.tables, address))
+  if (service !== undefined) return { service, peer: '' }
   return derivedOwner(address, builder, context) ?? builder.read(context.tables.virtualIpOwner(address))
 }
 

@@ -7,6 +7,7 @@ import { nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { leadsToService, type CheckServiceNode, type Upstream } from '../../../mesh/catalog/service.ts'
 import { captureSettings } from '../../../mesh/plan/transparent.ts'
 import { membersOfGroup } from '../../../mesh/config/sameness-group.ts'
+import { addressOfName } from '../../state/catalog/member-addresses.ts'
 import { nameOwner } from '../../state/catalog/name-owner.ts'
 import { callableNames } from './callable-names.ts'
 import { addCaptured, capturedAddresses } from './captured-addresses.ts'
@@ -54,7 +55,7 @@ export function addSubscribedNames(
     const name: UpstreamName | undefined = isIP(key) === 0 ? names.parse(key) : ownerOfAddress(key, part, context)
     if (name === undefined) return refused('unknown', unknownAddressText(key))
     const given = listedByName.get(nameKey(names.of(name)))
-    const address = name.partition === undefined ? part.read(tables.virtualIp(name.service, name.peer)) : undefined
+    const address = name.partition === undefined ? part.read(addressOfName(tables, name.service, name.peer)) : undefined
     const refusal = refusalOf(name, address !== undefined, part, context)
     const ended = refusal?.refusal && name.peer !== '' && endedShare(instance.service, name.service, name.peer, part, context)
     if (ended) return refused('unexported', `${refusal.refusal!.text}: ${ended.shareEnd}`)

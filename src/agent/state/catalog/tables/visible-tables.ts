@@ -42,6 +42,8 @@ export type ReadTables = Pick<
   | 'importedPeers'
   | 'importedServices'
   | 'virtualIp'
+  | 'defaultGroup'
+  | 'partitionName'
   | 'kv'
   | 'kvList'
   | 'session'
@@ -215,6 +217,15 @@ export class VisibleTables implements ReadTables {
 
   virtualIp(service: string, peer = ''): Reading<string | undefined> {
     return this.#one(this.#tables.virtualIp(service, peer), (_each, by) => (peer === '' ? seesService(by, service) : mayReadImported(by)))
+  }
+
+  /** Not filtered, so use the group only to look up data that is. */
+  defaultGroup(): ReturnType<Tables['defaultGroup']> {
+    return this.#tables.defaultGroup()
+  }
+
+  get partitionName(): string {
+    return this.#tables.partitionName
   }
 
   kv(key: string): Reading<KvRecord | undefined> {

@@ -6,6 +6,7 @@ import { hostsOfService } from '../../../../../mesh/names/imported-hosts.ts'
 import { hostOf, parseMeshName } from '../../../../../mesh/plan/mesh-names.ts'
 import type { UpstreamName } from '../../../../../mesh/snapshot/snapshot.ts'
 import { resolvePath, type ResolvedName } from '../../../../../wire/sharing/resolved-name.ts'
+import { addressOfName } from '../../../../state/catalog/member-addresses.ts'
 import { mayReadImported } from '../../../../state/catalog/tables/visible-tables.ts'
 import { ownerOfAddress } from '../../../../mesh/snapshots/derived-addresses.ts'
 import { SnapshotBuilder, type SnapshotTables } from '../../../../mesh/snapshots/snapshot-builder.ts'
@@ -26,7 +27,7 @@ function resolve({ agent, caller, query, unfiltered }: Call): ResolvedName {
   const place = { datacenter: agent.config.datacenter, partition: tables.partitionName, importedHosts: hosts }
   const name = isIP(host) === 0 ? parseMeshName(host, place) : ownerOfAddress(host, builder, { tables })
   if (name === undefined) throw new MeshError('not-found', `${host} is not the name or the virtual address of a service`)
-  const address = name.partition === undefined ? tables.virtualIp(name.service, name.peer).value : undefined
+  const address = name.partition === undefined ? addressOfName(tables, name.service, name.peer).value : undefined
   const problem = refusalOf(name, address !== undefined, builder, { tables })?.refusal?.text
   return {
     Service: name.service,

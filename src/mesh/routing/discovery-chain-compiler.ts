@@ -632,7 +632,7 @@ function external(target: ChainTarget, sni: string, entry: ServiceResolver | und
 }
 
 /** True if there is no resolver entry, or if it has no settings. */
-function changesNothing(entry: ServiceResolver | undefined): boolean {
+export function changesNothing(entry: ServiceResolver | undefined): boolean {
   if (!entry) return true
   const { defaultSubset, subsets = {}, redirect, failover = {}, connectTimeoutMs, requestTimeoutMs, loadBalancer } = entry
   const isMapped = Object.keys(subsets).length > 0 || Object.keys(failover).length > 0

@@ -2,6 +2,8 @@
  * Warns of timeouts that do not do what their author expects: a bare number, which counts nanoseconds, and a timeout that another one
  * overrides.
  */
+import { formatDuration } from '../../lib/duration.ts'
+import { listed } from '../../lib/text/listed.ts'
 import { isSameName } from '../names/service-name.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
 import { defaultRequestTimeoutMs, plannedTimeout, type Route, type ServiceRouter } from '../config/routing-entry.ts'
@@ -57,16 +59,31 @@ export function resolverTimeoutNotes(entry: ConfigEntry, stored: () => readonly 
   const all = [entry, ...stored().filter(each => each.kind !== entry.kind && 'name' in each && isSameName(each.name, entry.name))]
   const router = all.find(each => each.kind === 'service-router')
   const cause = router ?? all.find(each => each.kind === 'service-splitter')
-  if (cause === undefined || !all.some(each => each.kind === 'service-resolver' && each.requestTimeoutMs)) return []
-  // A router with a timeout on a catch-all route already follows the advice below.
-  if (entry.kind !== 'service-resolver' && router?.routes?.some(limitsAllCalls)) return []
-  return [
-    `RequestTimeout of the service-resolver ${entry.name} changes nothing for its callers, because it has a ${cause.kind}: ` +
-      'set RequestTimeout in the Destination of each route of a service-router, with a last route without Match',
+  const timeoutMs = all.find(each => each.kind === 'service-resolver')?.requestTimeoutMs
+  if (cause === undefined || !timeoutMs) return []
+  const routes = router?.routes ?? []
+  const setting = `RequestTimeout = "${formatDuration(timeoutMs)}"`
+  const catchAll = `{ Destination = { ${setting} } }`
+  const unlimited = routes.flatMap(({ destination }, i) => (isUnlimited(destination, entry.name) ? `Routes[${i}]` : []))
+  const remedies = [
+    ...(unlimited.length > 0 ? [`in the Destination of ${listed(unlimited)}, add: ${setting}`] : []),
+    ...(routes.some(matchesAll)
+      ? []
+      : [router ? `as the last route, add: ${catchAll}` : `write a service-router with: Routes = [${catchAll}]`]),
   ]
+  const problem = `RequestTimeout of the service-resolver ${entry.name} changes nothing for its callers, because it has a ${cause.kind}`
+  if (remedies.length > 0) return [`${problem}; ${remedies.join('; ')}`]
+  // The routes have their own timeouts. Only a change of the resolver's timeout can still surprise.
+  const isSame = routes.find(matchesAll)?.destination?.requestTimeoutMs === timeoutMs
+  return entry.kind === 'service-resolver' && !isSame ? [`${problem}; in the Destination of its routes, set: ${setting}`] : []
 }
 
-function limitsAllCalls({ match, destination }: Route): boolean {
+/** True if a route leads to the service without a timeout of its own. */
+function isUnlimited({ service, requestTimeoutMs }: Route['destination'] = {}, name: string): boolean {
+  return !requestTimeoutMs && isSameName(service || name, name)
+}
+
+function matchesAll({ match }: Route): boolean {
   const { pathPrefix = '/', caseInsensitive: _, ...others } = match?.http ?? {}
-  return Boolean(destination?.requestTimeoutMs) && pathPrefix === '/' && Object.values(others).every(each => !each?.length)
+  return pathPrefix === '/' && Object.values(others).every(each => !each?.length)
 }

@@ -41,3 +41,16 @@ t.test("a resolver's RequestTimeout beside a router or splitter has a note, whic
   t.same(causes(resolver({}), resolver(long), router()), [])
   t.same(causes(resolver(long, 'db'), router()), [])
 })
+
+t.test('the note names each setting that the routes lack, until they have them all', async t => {
+  const remedy = (entry: ReturnType<typeof entryOf>, ...stored: ReturnType<typeof entryOf>[]) =>
+    resolverTimeoutNotes(entry, () => stored)[0]?.replace(/^[^;]*; /, '')
+  const setting = 'RequestTimeout = "24h0m0s"'
+  const Match = { HTTP: { PathPrefix: '/a' } }
+  const last = { Destination: long }
+  t.equal(remedy(splitter, resolver(long)), `write a service-router with: Routes = [{ Destination = { ${setting} } }]`, 'a splitter')
+  t.equal(remedy(router({ Match }, last), resolver(long)), `in the Destination of Routes[0], add: ${setting}`, 'a route without a timeout')
+  t.equal(remedy(router({ Match, Destination: { Service: 'db' } }, last), resolver(long)), undefined, 'a route to another service')
+  t.equal(remedy(resolver(long), router(last)), undefined, 'the same timeout in both entries')
+  t.match(remedy(resolver({ RequestTimeout: '5s' }), router(last)), /set: RequestTimeout = "5s"$/, 'a change of the resolver alone')
+})

@@ -7,6 +7,7 @@ import type { IntentionSource, ServiceIntentions } from '../../../../../mesh/con
 import type { ServiceResolver } from '../../../../../mesh/config/routing-entry.ts'
 import { memberKey, membersOfGroup, membersOnlyIn, type SamenessGroup } from '../../../../../mesh/config/sameness-group.ts'
 import { isSameName } from '../../../../../mesh/names/service-name.ts'
+import { changesNothing } from '../../../../../mesh/routing/discovery-chain-compiler.ts'
 import { asWritten, groupsNamedBy } from '../../../../../mesh/sharing/group-expansion.ts'
 import { isRevocation } from '../../../../../mesh/sharing/share-state.ts'
 import { changeView, withRoutes } from '../../../../state/catalog/entries/change-view.ts'
@@ -25,15 +26,31 @@ const lifting = advised`to lift a revocation, run: ${isthmus`unshare SERVICE --w
 export function groupNotes(entry: ConfigEntry, source: Source): AdviceText[] {
   if (entry.kind === 'service-resolver') return lostDefaultNotes(entry, source)
   return entry.kind === 'sameness-group'
-    ? [...removalNotes(entry, source), ...additionNotes(entry, source), ...emptyGroupNotes(entry, source)]
+    ? [...removalNotes(entry, source), ...additionNotes(entry, source), ...emptyGroupNotes(entry, source), ...optedOutNotes(entry, source)]
     : []
 }
 
-function lostDefaultNotes({ name, redirect, failover = {} }: ServiceResolver, { tables }: Source): string[] {
+const failoverTo = ({ name }: SamenessGroup) => `Failover = { "*" = { SamenessGroup = "${name}" } }`
+
+/** An empty resolver is the way to keep a service's calls local, so only one with settings may turn the default failover off by accident. */
+function losesDefault(resolver: ServiceResolver): boolean {
+  return !resolver.redirect && Object.keys(resolver.failover ?? {}).length === 0 && !changesNothing(resolver)
+}
+
+function lostDefaultNotes(resolver: ServiceResolver, { tables }: Source): string[] {
   const group = tables.defaultGroup().value
-  if (!group || redirect || Object.keys(failover).length > 0 || tables.configEntry('service-resolver', name).value) return []
+  if (!group || !losesDefault(resolver)) return []
   return [
-    `a service with a resolver does not fail over to the default sameness group; to keep that, add Failover = { "*" = { SamenessGroup = "${group.name}" } }`,
+    `${resolver.name} does not fail over to the default sameness group, because it has a resolver; to keep that failover, add: ${failoverTo(group)}`,
+  ]
+}
+
+function optedOutNotes(next: SamenessGroup, { tables, visible }: Source): string[] {
+  if (!next.defaultForFailover || tables.configEntry(next.kind, next.name).value?.defaultForFailover) return []
+  const services = visible.configEntries('service-resolver').value.flatMap(each => (losesDefault(each) ? each.name : []))
+  if (services.length === 0) return []
+  return [
+    `DefaultForFailover does not apply to a service with a resolver; in the service-resolver of ${listed(services)}, add: ${failoverTo(next)}`,
   ]
 }
 

@@ -45,5 +45,11 @@ export const limitHeader = 'x-isthmus-overloaded'
 /** The header as a list of response fields: its name, then its value. */
 export const limitFields: readonly string[] = [limitHeader, 'true']
 
+/**
+ * In a request, asks the caller's own sidecar to name the target in the same header of the response (routing/served-by.ts). No proxy forwards
+ * the header of a request, and the sidecar replaces that of the response.
+ */
+export const servedByHeader = 'x-isthmus-served-by'
+
 /** See proxy/http1/app-unreached.ts. */
 export const unreachedHeader = 'x-isthmus-app-unreached'

@@ -3,7 +3,7 @@
  * and edits fields. Parsing can continue with more bytes. `headers` and `get` return exactly the fields that are forwarded (`textFrom`).
  * Lines that are not dropped are forwarded byte for byte, and no strings are created unless a caller asks for them.
  */
-import { isPartnerHeader, partnerHeader } from '../../mesh/config/header-names.ts'
+import { isPartnerHeader, partnerHeader, servedByHeader } from '../../mesh/config/header-names.ts'
 import { COLON, CR, folded, isDigit, LF, nameIs, SP, TAB, token, valueEnd, valueIs } from './chars.ts'
 import type { Http1Limits } from './limits.ts'
 import { bad } from './refusals.ts'
@@ -24,6 +24,8 @@ export class Fields {
   chunked = false
   /** The message had the header `x-isthmus-app-unreached` (app-unreached.ts). The received header is never forwarded. */
   unreached = false
+  /** The message had the header `x-isthmus-served-by`, which is never forwarded. */
+  asksServedBy = false
   /** The Authorization header has a scheme that authenticates the connection, not the request (RFC 4559 6). */
   hasConnectionLogin = false
   /** How long the other side keeps an idle connection, from `Keep-Alive: timeout`; -1 if it does not say. */
@@ -64,7 +66,7 @@ export class Fields {
     this.text = this.added = ''
     this.contentLength = this.keepAliveSeconds = -1
     this.chunked = this.wantsClose = this.wantsKeepAlive = this.wantsUpgrade = this.hasListedFields = this.unreached = false
-    this.hasConnectionLogin = false
+    this.hasConnectionLogin = this.asksServedBy = false
     this.hostLine = this.upgradeLine = this.expectLine = this.lengthLine = this.chunkedLine = -1
     this.hostCount = this.count = this.dropped = this.lineAt = this.plainTo = this.fieldsAt = 0
     if (this.addedFlat.length > 0) this.addedFlat = []
@@ -285,6 +287,10 @@ export class Fields {
         return 0
       case 19:
         if (nameIs(buffer, name, 'proxy-authorization')) this.drop(line)
+        else if (nameIs(buffer, name, servedByHeader)) {
+          this.drop(line)
+          this.asksServedBy = true
+        }
         return 0
       case unreachedHeader.length:
         if (nameIs(buffer, name, unreachedHeader)) {

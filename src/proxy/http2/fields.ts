@@ -3,7 +3,7 @@
  * for each byte. A protocol violation is `malformed` and ends the stream. A field that two programs could read differently is refused or
  * dropped. `headers` holds exactly the regular fields that `outgoing` sends.
  */
-import { isPartnerHeader } from '../../mesh/config/header-names.ts'
+import { isPartnerHeader, servedByHeader } from '../../mesh/config/header-names.ts'
 import type { EditableHead } from '../../mesh/match/header-edit.ts'
 import { methodByte, targetByte } from '../http1/chars.ts'
 import { validHost } from '../http1/head.ts'
@@ -20,6 +20,7 @@ const host = 4
 const expectation = 5
 const te = 6
 const length = 7
+const servedBy = 8
 
 /** Fields that are not forwarded unchanged. */
 const special = new Map<string, number>([
@@ -30,6 +31,8 @@ const special = new Map<string, number>([
     name => [name, dropped] as const,
   ),
   [unreachedHeader, dropped],
+  // Only a request loses this field, because a sidecar adds it to the response.
+  [servedByHeader, servedBy],
   // Clients may split this field for compression (RFC 9113 8.2.3). It is joined again, so that it is authorized as the app reads it.
   ['cookie', cookie],
   ['host', host],
@@ -53,6 +56,8 @@ export class RequestFields {
   grpc = false
   /** The request had the header `x-isthmus-app-unreached`, which is not forwarded. */
   unreached = false
+  /** The request had the header `x-isthmus-served-by`, which is not forwarded. */
+  asksServedBy = false
   /** The fields to forward, without pseudo-header fields: names and values in turn. */
   readonly headers: string[] = []
   /** Content-Length, or -1. */
@@ -94,6 +99,7 @@ export class RequestFields {
         hostField = value
       } else if (kind === expectation && value.toLowerCase() !== '100-continue') refused ||= bad.expect
       else if (name === unreachedHeader) this.unreached = true
+      else if (kind === servedBy) this.asksServedBy = true
       else {
         if (kind === length && (this.length >= 0 || (this.length = lengthOf(value)) < 0)) return bad.malformed
         addField(this.headers, name, value, kind)

@@ -7,6 +7,8 @@ import type { CookieHead } from '../../mesh/match/cookie-rewrite.ts'
 import type { CallResult } from '../../mesh/balance/call-result.ts'
 import { mix } from '../../mesh/balance/hash.ts'
 import { RequestAttempts, streamMs, type AttemptRouting } from '../../mesh/balance/request-attempts.ts'
+import { servedByHeader } from '../../mesh/config/header-names.ts'
+import { servedByValue } from '../../mesh/routing/served-by.ts'
 import type { Logger } from '../../lib/log.ts'
 import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
@@ -60,6 +62,7 @@ export function refusalOf(problem: UpstreamProblem | undefined): Refused | undef
 
 /** A request head of HTTP/1.1 or HTTP/2. */
 export interface OutboundHead extends RouteFacts, Hashable, EditableHead {
+  readonly asksServedBy?: boolean
   get(name: string): string | undefined
   retarget(target: string): void
 }
@@ -290,6 +293,14 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
     if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head, this.client.address)
     this.options.admission?.editResponse(head)
     if (this.attempts.setCookie !== '') head.append('set-cookie', this.attempts.setCookie)
+    if (this.head?.asksServedBy) this.tellServedBy(head)
+  }
+
+  /** Only a sidecar names the target. A gateway must not reveal it to clients outside the cluster. */
+  private tellServedBy(head: CookieHead): void {
+    if (this.upstream === undefined || this.options.pages === undefined) return
+    head.remove(servedByHeader)
+    head.append(servedByHeader, servedByValue(this.upstream.plan.resource))
   }
 
   /** A stream may never end. If its target's health is in doubt, the stream therefore counts as a success once it has lasted for a while. */

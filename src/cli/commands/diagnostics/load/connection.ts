@@ -64,7 +64,7 @@ export class Connection extends Sender {
     else this.fail(this.#connected ? 'closed' : 'connect', reason)
   }
 
-  #answer({ status, grpc }: Head): void {
-    this.answer({ status, grpc, errorBody: this.#reader.errorBody, bodyBytes: this.#reader.bodyBytes })
+  #answer({ status, grpc, servedBy }: Head): void {
+    this.answer({ status, grpc, servedBy, errorBody: this.#reader.errorBody, bodyBytes: this.#reader.bodyBytes })
   }
 }

@@ -5,6 +5,7 @@
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2'
 import { connect as connectTcp, type Socket } from 'node:net'
 import { hostPort } from '../../../../lib/net/address.ts'
+import { servedByHeader } from '../../../../mesh/config/header-names.ts'
 import { maxErrorBodyBytes } from './response-reader.ts'
 import { closedEarly, Sender } from './sender.ts'
 
@@ -143,6 +144,7 @@ export class StreamSender extends Sender {
       'grpc-status': code,
       'grpc-message': message = '',
       'content-length': length,
+      [servedByHeader]: servedBy,
     } = fields as Record<string, string | undefined>
     if (!session.isConnected) return this.fail('connect', (error?.cause as Error | undefined)?.message ?? closedEarly)
     if (!session.hasSettings) return this.fail('malformed', 'the server did not answer with HTTP/2; if it speaks HTTP/1.1, use --http1')
@@ -157,6 +159,7 @@ export class StreamSender extends Sender {
     if (hasBody && bodyBytes < Number(length)) return this.fail('reset', 'the stream was reset before the response ended')
     if (isGrpc && code === undefined && Number(status) < 400)
       return this.fail('malformed', `a response with status ${status} has no grpc-status`)
-    this.answer({ status: Number(status), grpc: code === undefined ? undefined : { status: code, message }, errorBody, bodyBytes })
+    const grpc = code === undefined ? undefined : { status: code, message }
+    this.answer({ status: Number(status), grpc, servedBy, errorBody, bodyBytes })
   }
 }

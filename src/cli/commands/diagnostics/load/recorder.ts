@@ -1,4 +1,5 @@
 /** Collects the results of a run and reports them. Times are in milliseconds. */
+import { parseServedBy, type ServedBy } from '../../../../mesh/routing/served-by.ts'
 import { isResponse, isSuccess, type Outcome, type Result } from './sender.ts'
 
 export interface Latency {
@@ -46,6 +47,8 @@ export interface LoadReport extends Run {
   bytesPerSecond: number
   statuses: Record<string, number>
   failures: Record<string, number>
+  /** The responses of each target, the busiest first. Absent unless a sidecar has named a target. */
+  servedBy?: (ServedBy & { answered: number; errors: number })[]
   /** The first failure that had a reason, such as the body of an error response. */
   firstFailure?: { outcome: Outcome; reason: string } | undefined
   /** Latency since the due time in an open loop, since sending in a closed loop. It includes failed requests, unless they could not connect. */
@@ -55,6 +58,9 @@ export interface LoadReport extends Run {
 
 /** Limits the memory of a long run to 32 MiB for each list. */
 const maxSamples = 4 * 1024 * 1024
+
+/** Limits the targets in a report, because a server outside the mesh may name a new one in each response. */
+const maxTargets = 64
 
 /** A growing list of numbers without an object for each. Beyond `maxSamples`, the percentiles are those of a uniform random sample. */
 export class Samples {
@@ -96,6 +102,7 @@ export class Recorder {
   readonly #latencies = new Samples()
   readonly #buckets = bounds.map(upToMs => ({ upToMs, count: 0 }))
   readonly #outcomes = new Map<Outcome, number>()
+  readonly #servedBy = new Map<string, { answered: number; errors: number }>()
   requests = 0
   errors = 0
   /** When the last response arrived, on the clock of `nowMs`. */
@@ -104,7 +111,7 @@ export class Recorder {
   #bytes = 0
   #firstFailure: LoadReport['firstFailure']
 
-  record({ outcome, reason, bodyBytes }: Result, sinceMs: number, endMs: number): void {
+  record({ outcome, reason, bodyBytes, servedBy }: Result, sinceMs: number, endMs: number): void {
     this.#outcomes.set(outcome, (this.#outcomes.get(outcome) ?? 0) + 1)
     this.requests += 1
     if (outcome !== 'connect') this.#addLatency(endMs - sinceMs)
@@ -113,6 +120,7 @@ export class Recorder {
       this.#bytes += bodyBytes
       this.lastResponseMs = endMs
     }
+    if (servedBy !== undefined) this.#countTarget(servedBy, outcome)
     if (isSuccess(outcome)) return
     this.errors += 1
     if (reason !== '') this.#firstFailure ??= { outcome, reason }
@@ -121,6 +129,7 @@ export class Recorder {
   report(run: Run): LoadReport {
     const all = [...this.#outcomes]
     const perSecond = (count: number) => (count === 0 ? 0 : count / run.seconds)
+    const servedBy = Array.from(this.#servedBy, ([value, counts]) => ({ ...parseServedBy(value), ...counts }))
     const isUsed = ({ count }: Bucket) => count > 0
     return {
       ...run,
@@ -132,10 +141,18 @@ export class Recorder {
       bytesPerSecond: perSecond(this.#bytes),
       statuses: Object.fromEntries(all.filter(([outcome]) => isResponse(outcome))),
       failures: Object.fromEntries(all.filter(([outcome]) => !isResponse(outcome))),
+      ...(servedBy.length > 0 && { servedBy: servedBy.sort((a, b) => b.answered - a.answered) }),
       ...(this.#firstFailure && { firstFailure: this.#firstFailure }),
       latencyMs: this.#latencies.latency(),
       histogram: this.#buckets.slice(this.#buckets.findIndex(isUsed), this.#buckets.findLastIndex(isUsed) + 1),
     }
+  }
+
+  #countTarget(servedBy: string, outcome: Outcome): void {
+    if (this.#servedBy.size >= maxTargets && !this.#servedBy.has(servedBy)) return
+    const counts = this.#servedBy.getOrInsert(servedBy, { answered: 0, errors: 0 })
+    counts.answered += 1
+    if (!isSuccess(outcome)) counts.errors += 1
   }
 
   #addLatency(ms: number): void {

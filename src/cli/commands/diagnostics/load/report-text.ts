@@ -1,5 +1,6 @@
 /** The texts of `isthmus load`. A reason comes from the called app or its peer, so it is shortened and escaped. */
 import { visible } from '../../../../lib/text/escaped-text.ts'
+import { shown } from '../../../../mesh/names/service-name.ts'
 import type { Bucket, Latency, LoadReport, Recorder } from './recorder.ts'
 import { isSuccess, type Outcome } from './sender.ts'
 
@@ -26,6 +27,7 @@ export function reportText(report: LoadReport, requestBytes: number): string {
     `bodies     received ${bytesText(report.bytesPerSecond)}/s${sent}`,
     `statuses   ${countsText(report.statuses) || 'none'}`,
     Object.keys(report.failures).length > 0 && `failures   ${countsText(report.failures)}`,
+    ...servedByLines(report),
     histogram.length > 0 && `latency    ${latencyText(report.latencyMs)}${isOpen ? ' (from when each was due)' : ''}`,
     ...histogramLines(histogram),
     queued && `queued     ${queued} waited for a free connection, which counts as latency; to avoid that, raise --connections`,
@@ -45,6 +47,14 @@ export function failureText({ errors, requests, statuses, failures, firstFailure
 }
 
 const counted = (count: number, noun: string) => `${count} ${noun}${count === 1 ? '' : 's'}`
+
+function servedByLines({ servedBy = [], answered: total }: LoadReport): string[] {
+  return servedBy.map(({ subset, answered, errors, ...target }, i) => {
+    const name = `${subset ? `${subset} of ` : ''}${shown(target)}${target.peer ? '' : ' in this cluster'}`
+    const counts = `${answered} (${((answered / total) * 100).toFixed(1)}%)${errors > 0 ? `, ${errors} failed` : ''}`
+    return `${i === 0 ? 'served by ' : ' '.repeat(10)} ${visible(name.slice(0, maxReasonLength))}: ${counts}`
+  })
+}
 
 function histogramLines(buckets: readonly Bucket[]): string[] {
   const most = Math.max(...buckets.map(({ count }) => count))

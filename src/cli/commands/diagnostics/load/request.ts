@@ -6,6 +6,7 @@ import { hostOfUrl } from '../../../../lib/net/address.ts'
 import { grpcFrame } from '../../../../lib/net/grpc.ts'
 import { readLimited } from '../../../../lib/net/read-limited.ts'
 import { UserError } from '../../../../lib/user-error.ts'
+import { servedByHeader } from '../../../../mesh/config/header-names.ts'
 import { readValue } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
 import type { Target } from './connection.ts'
@@ -54,6 +55,7 @@ export function targetOf(destination: Destination, flags: Flags, body: Buffer | 
     'content-length': needsLength ? String(content.length) : undefined,
     authorization: user && `Basic ${Buffer.from(user).toString('base64')}`,
     te: isGrpc ? 'trailers' : undefined,
+    [servedByHeader]: '?',
   })
   checkFraming(fields, content)
   const path = url.pathname + url.search

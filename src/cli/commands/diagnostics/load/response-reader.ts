@@ -2,12 +2,14 @@
  * Finds the end of HTTP/1.1 responses (RFC 9112, section 6.3), so that connections can be reused. Must be cheap, because the load generator must cost less than
  * what it measures: identical heads are parsed only once.
  */
+import { servedByHeader } from '../../../../mesh/config/header-names.ts'
 
 export interface Head {
   status: number
   /** Length of the body; `chunked`; or `close` if the end of the connection ends it. */
   length: number | 'chunked' | 'close'
   keepAlive: boolean
+  servedBy?: string | undefined
   /** Set if the head or the trailers have a `grpc-status`. */
   grpc?: { status: string; message: string } | undefined
 }
@@ -108,6 +110,8 @@ export class ResponseReader {
     if (text === this.#lastText) return this.#lastHead!
     const head = readHead(text, this.#method)
     if (typeof head === 'string') return head
+    const servedBy = field(text, servedByHeader)
+    if (servedBy !== undefined) head.servedBy = servedBy
     this.#lastText = text
     return (this.#lastHead = withGrpc(head, text))
   }

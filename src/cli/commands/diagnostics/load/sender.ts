@@ -11,11 +11,14 @@ export interface Result {
   /** The body of an error response, or the text of another failure. It is empty if there is none. */
   reason: string
   bodyBytes: number
+  /** The header in which the caller's sidecar has named the target. */
+  servedBy?: string | undefined
 }
 
 interface Response {
   status: number
   grpc: { status: string; message: string } | undefined
+  servedBy: string | undefined
   errorBody: string
   bodyBytes: number
 }
@@ -66,9 +69,9 @@ export abstract class Sender {
     return this.#done !== undefined
   }
 
-  protected answer({ status, grpc, errorBody, bodyBytes }: Response): void {
-    if (grpc === undefined || status !== 200) this.#finish({ outcome: status, reason: errorBody, bodyBytes })
-    else this.#finish({ outcome: `grpc-${grpcCodeName(grpc.status)}`, reason: decodeGrpcMessage(grpc.message), bodyBytes })
+  protected answer({ status, grpc, servedBy, errorBody, bodyBytes }: Response): void {
+    if (grpc === undefined || status !== 200) this.#finish({ outcome: status, reason: errorBody, bodyBytes, servedBy })
+    else this.#finish({ outcome: `grpc-${grpcCodeName(grpc.status)}`, reason: decodeGrpcMessage(grpc.message), bodyBytes, servedBy })
   }
 
   #finish(result: Result): void {

@@ -5,7 +5,7 @@ import type { UserStreams } from '../lib/host/user-input.ts'
 import { cachedProxies } from '../proxy/control/cache.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { registrationNotes } from '../mesh/validation/registration-notes.ts'
-import { selectsInstancesMeta } from '../mesh/catalog/keyed-instances.ts'
+import { gatewayFeatures } from '../mesh/routing/gateway-features.ts'
 import { definedChecks } from '../mesh/catalog/registration.ts'
 import { isTypical, type ServiceDefinition } from '../mesh/catalog/service.ts'
 import type { Self } from '../mesh/snapshot/snapshot.ts'
@@ -50,7 +50,7 @@ function problemOfChecks(definition: ServiceDefinition, { admin }: PlaceFlags): 
 
 /** Declares in a mesh gateway's registration what it can do. */
 export function withGatewayFeatures<Definition extends ServiceDefinition>(definition: Definition): Definition {
-  return definition.kind === 'mesh-gateway' ? { ...definition, meta: { ...definition.meta, [selectsInstancesMeta]: 'true' } } : definition
+  return definition.kind === 'mesh-gateway' ? { ...definition, meta: { ...definition.meta, ...gatewayFeatures } } : definition
 }
 
 export function isElsewhere({ address }: Pick<AgentClient, 'address'>): boolean {

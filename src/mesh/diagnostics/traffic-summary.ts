@@ -54,6 +54,8 @@ export const UpstreamTraffic = z.object({
   failovers: z.array(z.string()).optional(),
   /** The calls that a route, split, redirect or failover has sent to services of peers; absent if there are none. */
   servedBy: z.array(z.object({ service: z.string(), peer: z.string(), ...Rates.shape })).optional(),
+  /** The requests by subset and cluster; absent if no subset got any. Those of peers are also in `servedBy`. */
+  subsets: z.array(z.object({ service: z.string(), subset: z.string(), peer: z.string(), ...Rates.shape })).optional(),
   /** The left targets and ejected instances; absent if there are none. */
   avoided: z.array(AvoidedTraffic).optional(),
 })

@@ -13,6 +13,7 @@ import { isDenial, type ChainPlan, type UpstreamPlan } from '../plan/plan.ts'
 import { route, type SplitPlan, type ResolverPlan, type RoutePlan } from '../routing/routing.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
+import { subsetDetails } from './why-subset.ts'
 import { isSameName, shown } from '../names/service-name.ts'
 
 export interface RoutePlans {
@@ -157,6 +158,7 @@ function splitStep({ entry, via }: SplitPlan, percent: number, target: string | 
 interface Chosen extends ReachedTarget {
   order: { name: string; usable: boolean; denial: string | undefined; lastResort: string | undefined }[]
   current: number
+  ofSubset: string[]
 }
 
 /** Chooses the target as a newly started proxy would. A running proxy returns to a preferred target only after a delay. */
@@ -178,7 +180,7 @@ function chooseTarget(
     lastResort: lastResortText(plans[i]),
   }))
   // In an incomplete chain, resolvers may have no targets.
-  return { name: order[current]?.name ?? name, plan: plans[current], request, order, current }
+  return { name: order[current]?.name ?? name, plan: plans[current], request, order, current, ofSubset: subsetDetails(plans) }
 }
 
 function isVacated(plan: UpstreamPlan | undefined): boolean {
@@ -195,7 +197,7 @@ function denialOf(plan: UpstreamPlan | undefined): string | undefined {
   return plan?.problem?.code === 'not-imported' ? 'not imported for this caller' : plan?.resource.shareEndParts?.cause
 }
 
-function resolverStep({ entry, name }: ResolverPlan, { name: target, order, current, plan }: Chosen, from: From): WhyStep {
+function resolverStep({ entry, name }: ResolverPlan, { name: target, order, current, plan, ofSubset }: Chosen, from: From): WhyStep {
   const sources = entry === '' ? {} : { from: from(entry) }
   const list = order.map(({ name: each, usable, denial, lastResort }, i) => {
     const role = i === current ? 'uses' : denial && !usable ? 'skips' : usable && lastResort ? 'last resort:' : 'alternative:'
@@ -203,7 +205,7 @@ function resolverStep({ entry, name }: ResolverPlan, { name: target, order, curr
     return `${role} ${each}${note ? ` (${note})` : ''}`
   })
   const back = `after a failover, a proxy returns to a preferred target once that has been healthy for ${failoverLimits.failBackMs / 1000} s`
-  const details = order.length > 1 ? { details: [...list, back] } : {}
+  const details = order.length > 1 ? { details: [...list, ...ofSubset, back] } : {}
   const text = current === 0 ? `${name} resolves to ${target}` : `${name} has failed over to ${target}`
   if (plan === undefined) return { ...unreachable(text), ...sources, ...details }
   if (current > 0) return { step: 'resolver', state: 'warning', code: 'failed-over', text, ...sources, ...details }

@@ -2,6 +2,7 @@
 export const lastResortCauses = {
   drained: 'it is drained',
   stopping: 'its last gateway or instance is stopping',
+  'lacks-subset': 'it lacks the subset',
   denies: 'its intentions deny the caller',
 } as const
 

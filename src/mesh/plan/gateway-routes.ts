@@ -114,10 +114,11 @@ function compileRow(key: string, before: RouteRow | undefined, context: RouteCon
   const fault = rowProblem(scope, value, context)
   const { endpoints, picker } = context.endpoints.get(value.endpoints) ?? noEndpoints
   if (before?.version === version && before.route.picker === picker) return { ...before, fault }
-  const { sni, service, peer, partition, upstream, hasRequests, failover } = value
+  const { sni, service, peer, partition, upstream, keepsSubsets, hasRequests, failover } = value
   const optional = {
     ...(partition && { partition }),
     ...(upstream === undefined ? {} : { upstream }),
+    ...(keepsSubsets && { keepsSubsets }),
     ...(hasRequests && { hasRequests }),
     ...(failover && { failover }),
   }

@@ -181,6 +181,8 @@ export interface GatewayRoute extends EndpointsPlan {
   scope: 'exported' | 'server' | 'internal' | 'imported' | 'peer-server'
   /** Set if TLS is terminated here: the upstream or chain that requests are routed to. */
   upstream?: string | undefined
+  /** True if the peer's callers may ask for a subset. */
+  keepsSubsets?: boolean | undefined
   /** True if the passed-through traffic is HTTP or gRPC. */
   hasRequests?: boolean | undefined
   /** Set while passed-through connections fail over: the service that gets them. */

@@ -8,6 +8,7 @@ import type { ChainNode, DiscoveryChain } from './discovery-chain.ts'
 import { compileHeaderEdit, compileRequestEdit, type HeaderEdit } from '../match/header-edit.ts'
 import { byteString } from '../match/path.ts'
 import { pathText, sentLength } from '../match/text.ts'
+import { subsetAt } from './offered-subsets.ts'
 import { noRoute, RouteTable } from './route-table.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import { plannedTimeout, scaledWeight, type RouteDestination, type RouteMatch } from '../config/routing-entry.ts'
@@ -32,6 +33,8 @@ export interface SplitPlan {
   requestHeaders: HeaderEdit | undefined
   responseHeaders: HeaderEdit | undefined
   resolver: ResolverPlan
+  /** Set if the split leads to a subset of the chain's own service. */
+  subset: string | undefined
   /** In hundredths of a percent. */
   weight: number
   /** The splits that take over this one's calls while it cannot serve (split-fallbacks.ts). It may be among them. */
@@ -242,6 +245,7 @@ function compileNext(
       requestHeaders: compileRequestEdit(definition.requestHeaders, problems),
       responseHeaders: compileHeaderEdit(definition.responseHeaders, problems),
       resolver: compileResolver(chain, nextNode, resolvers, problems),
+      subset: subsetAt(chain, nextNode) || undefined,
       weight: scaledWeight(weight),
       fallbacks,
     })

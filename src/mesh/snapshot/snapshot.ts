@@ -252,6 +252,8 @@ export const UpstreamResource = z.object({
   peer: z.string(),
   /** Set for a service in another partition of this cluster. */
   partition: z.string().optional(),
+  /** The subset that serves the calls. A peer's gateway is asked for it (wire/peering/subset-protocol.ts). */
+  subset: z.string().optional(),
   /** With `partition`: the endpoints are mesh gateways, as they always are for a peer. */
   throughGateways: z.boolean().optional(),
   protocol: z.string(),
@@ -417,6 +419,8 @@ export const SniRoute = z.object({
   endpoints: z.string(),
   /** `exported` only: terminate TLS here, and route requests by the upstream or chain of this name. If absent, bytes pass through. */
   upstream: z.string().optional(),
+  /** With `upstream`: true if the peer's callers may ask for a subset. */
+  keepsSubsets: z.boolean().optional(),
   /** True if the passed-through traffic is HTTP or gRPC, so that an endpoint that shuts down can tell its callers itself. */
   hasRequests: z.boolean().optional(),
   /** Set while passed-through connections fail over: the service that gets them. */

@@ -121,7 +121,11 @@ function ofUpstream(rows: readonly UpstreamCounts[], isHttp: boolean, answered: 
   const bad = sum(failed)
   const good = isHttp ? sum(row => row.requests) - bad : (answered ?? sum(row => row.connections - unserved(row)))
   const counts = rows.find(row => failed(row) > 0)
-  return { good, bad, failure: counts && { counts: { ...counts, servedBy: undefined, avoided: undefined, failovers: undefined } } }
+  return {
+    good,
+    bad,
+    failure: counts && { counts: { ...counts, servedBy: undefined, subsets: undefined, avoided: undefined, failovers: undefined } },
+  }
 }
 
 /** Returns the number of TCP connections that got a response, for each upstream that names a peer. */

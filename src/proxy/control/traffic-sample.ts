@@ -17,6 +17,7 @@ export interface TrafficSample {
   failures: Map<string, Map<string, FailureCause>>
   unanswered: Map<string, number>
   served: ServedSample
+  subsets: ServedSample
   avoided: readonly Avoided[]
   transfers: Map<string, number>
   abandoned: Map<string, number>
@@ -61,7 +62,7 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
     row(upstream)
     unanswered.set(upstream, count)
   }
-  const served = sampleServed(metrics)
+  const served = sampleServed(metrics.allServed())
   // The connections of a discovery chain are otherwise counted only under the names of its targets.
   for (const { upstream } of served.keys()) row(upstream)
   const denials = new Map(metrics.counted('isthmus_proxy_denials_total'))
@@ -76,6 +77,7 @@ export function takeSample(metrics: ProxyMetrics, atMs: number, previous?: Traff
     failures,
     unanswered,
     served,
+    subsets: sampleServed(metrics.allSubsetCalls()),
     avoided: metrics.avoided(),
     abandoned: new Map(metrics.abandoned),
     transfers: new Map(metrics.transfers),
@@ -113,6 +115,7 @@ export function countedBetween(
     [...(plan?.chains ?? [])].flatMap(([name, { resource }]) => Object.values(resource.targets).map(to => [to, name])),
   )
   const served = servedBetween(before.served, after.served, difference)
+  const subsets = servedBetween(before.subsets, after.subsets, difference)
   const upstreams = [...after.counts.keys()]
     .filter(name => name !== inbound)
     .map(name => ({
@@ -121,6 +124,7 @@ export function countedBetween(
       ...targetsInUse(name, plan, after.failovers),
       ...deniedBetween(before.remoteDenials.get(name), after.remoteDenials.get(name)),
       ...(served.has(name) && { servedBy: served.get(name) }),
+      ...(subsets.has(name) && { subsets: subsets.get(name) }),
       ...avoidedBy(chainOf.get(name) ?? name, after.avoided),
     }))
     .filter(each => !isEmpty(each) || each.servedBy)

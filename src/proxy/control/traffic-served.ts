@@ -1,6 +1,6 @@
 /**
- * Samples the calls that peers have served, whichever name the app dialled, the targets and instances that calls avoid, the open calls, and
- * the connections that remain at failover targets.
+ * Samples the calls that peers and subsets have served, whichever name the app dialled, the targets and instances that calls avoid, the open
+ * calls, and the connections that remain at failover targets.
  */
 import { names } from '../../mesh/snapshot/snapshot.ts'
 import { reportLimits, type Counts, type TrafficReport, type UpstreamCounts } from '../../wire/proxies/traffic-report.ts'
@@ -11,9 +11,9 @@ import { namesOf, shortened } from './traffic-targets.ts'
 /** `answered` is the number of TCP connections that got a response. */
 export type ServedSample = Map<ServedTallies, Counts & { answered: number }>
 
-export function sampleServed(metrics: ProxyMetrics): ServedSample {
+export function sampleServed(tallies: Iterable<ServedTallies>): ServedSample {
   const sample: ServedSample = new Map()
-  for (const served of metrics.allServed()) {
+  for (const served of tallies) {
     const [none, , , , clientErrors, serverErrors] = served.byClass
     sample.set(served, {
       requests: served.byClass.reduce((sum, { count }) => sum + count, 0),
@@ -28,7 +28,7 @@ export function sampleServed(metrics: ProxyMetrics): ServedSample {
   return sample
 }
 
-/** Returns what peers served between two samples, by the upstreams that name no peer. `difference` subtracts two counts. */
+/** Returns what peers or subsets served between two samples, by the upstreams that name no peer. `difference` subtracts two counts. */
 export function servedBetween(
   before: ServedSample,
   after: ServedSample,
@@ -39,7 +39,8 @@ export function servedBetween(
     if (names.parse(served.upstream).peer !== '') continue
     const counts = difference(total, before.get(served))
     if (counts.requests + counts.connections + counts.failedConnections === 0) continue
-    const all = [...(byUpstream.get(served.upstream) ?? []), { ...namesOf(names.of(served.target)), ...counts }]
+    const target = { ...namesOf(names.of(served.target)), ...(served.subset && { subset: served.subset }) }
+    const all = [...(byUpstream.get(served.upstream) ?? []), { ...target, ...counts }]
     byUpstream.set(
       served.upstream,
       all.sort((a, b) => b.requests + b.connections - a.requests - a.connections).slice(0, reportLimits.served),

@@ -32,7 +32,9 @@ import { xfccElement } from '../identity/xfcc.ts'
 import type { PartnerLimits } from '../quotas/partner-limits.ts'
 import type { Recorder } from '../telemetry/recorder.ts'
 import { withSharedFailovers } from '../../mesh/plan/shared-failovers.ts'
+import { subsetIn } from '../../wire/peering/subset-protocol.ts'
 import { routeGuard } from './route-guard.ts'
+import { inSubset } from './subset-leg.ts'
 
 /** An exported service whose TLS this gateway terminates. */
 interface ExportedService {
@@ -78,6 +80,8 @@ export class Terminator {
   /** Routes that have changed to passthrough, by server name. */
   readonly #former = new Map<string, FormerRoute>()
   readonly #failures: FailureLog
+  /** The subset that the ClientHello of a connection has asked for. */
+  readonly #subsets = new WeakMap<TLSSocket, string | undefined>()
   /** Routes, by server name, that still have open connections and are no longer in the plan, although their service is still exported. */
   #orphans = new Map<string, GatewayRoute>()
   #plan: GatewayPlan | undefined
@@ -95,7 +99,10 @@ export class Terminator {
       recorder: options.recorder,
       metrics: options.metrics,
       logger: options.logger,
-      alpn: (offered, servername) => chooseAlpn(offered, this.#serviceOf(servername)?.protocol ?? ''),
+      alpn: (offered, servername, socket) => {
+        this.#subsets.set(socket, subsetIn(offered))
+        return chooseAlpn(offered, this.#serviceOf(servername)?.protocol ?? '')
+      },
       rootsOf: socket => this.#rootsOf(normalizedServerName(socket.servername)),
       revocationsOf: ({ realm }) => this.#plan!.roots.get(realm)?.revoked,
       serve: (socket, tlsPeer) => this.#serve(socket, tlsPeer),
@@ -236,6 +243,9 @@ export class Terminator {
     const servername = normalizedServerName(socket.servername)
     const caller = { name: identity?.kind === 'service' ? identity.service : '', peer: this.#peer, isGuest: false }
     const guard = routeGuard(() => this.#former.get(servername)?.plan ?? this.#plan!, name, caller)
+    const subset = this.#subsets.get(socket)
+    // The route is read for each request, so that a peer which leaves the group loses its choice on open connections, too.
+    if (subset !== undefined) guard.reroute = routed => (this.#routeOf(servername)?.keepsSubsets ? inSubset(routed, subset) : routed)
     if (http2 !== undefined) return http2.serve(socket, connection, xfcc, guard)
     const { logger } = this.#options
     const isIsthmus = socket.alpnProtocol === muxProtocol

@@ -81,7 +81,7 @@ interface CommonOptions<C> extends EarliestTime {
   logger: Logger
   cpuBudget?: CpuBudget | undefined
   /** Selects the protocol from the client's ALPN offer. `servername` is in lower case, or empty. */
-  alpn(offered: readonly string[], servername: string): string | undefined
+  alpn(offered: readonly string[], servername: string, socket: TLSSocket): string | undefined
   /** Returns true if a newly accepted caller must be drained at once. */
   isDraining(caller: C): boolean
   /** Called with the first bytes of a connection, before its handshake. Returning false leaves the connection to the owner. */
@@ -218,7 +218,9 @@ export class TlsServer<C extends Accepted> {
         SNICallback: (name: string, done: (error: Error | null) => void) =>
           done(options.refusesName!(normalizedServerName(name)) ? new Error('refused') : null),
       }),
-      ALPNCallback: ({ servername, protocols }) => options.alpn(protocols, normalizedServerName(servername)),
+      ALPNCallback(this: TLSSocket, { servername, protocols }) {
+        return options.alpn(protocols, normalizedServerName(servername), this)
+      },
     })
     trustIntermediates(server)
     server.on('secureConnection', socket => {

@@ -119,6 +119,8 @@ export interface Client {
 
 /** The hook by which a mesh gateway keeps a partner's request from a target. */
 export interface RouteGuard {
+  /** Replaces the split that the weights have chosen. Set only if the caller has asked for a subset. */
+  reroute?(routed: Routed): Routed
   /** Copies the request before its route edits it. Returns undefined if there is nothing to check. */
   capture(head: HttpFacts): HttpFacts | undefined
   refusal(sent: HttpFacts, targetService: string): Refused | undefined
@@ -218,9 +220,9 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
     const refused = admission?.admit(head)
     if (refused !== undefined) return refused
     const router = this.options.router()
-    const routed = router.route(head)
-    this.routed = routed
-    if (routed === undefined) return unrouted
+    const matched = router.route(head)
+    if (matched === undefined) return unrouted
+    const routed = (this.routed = this.client.guard?.reroute?.(matched) ?? matched)
     const { route } = routed
     this.router = router
     this.head = head
@@ -326,6 +328,7 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
       failures.report('info', name, failureText(name, outcome, this.attempts, admission ? edgeSettings : settings), record)
     }
     if (upstream?.served) recordRequest(upstream.served, outcome)
+    if (upstream?.subsetCalls) recordRequest(upstream.subsetCalls, outcome)
     // A request that a limit has kept from any connection had no attempt. It still shows that its target has no room for moved calls.
     if (outcome.reason === 'overflow' && upstream !== undefined && !this.attempts.isConnected) this.ended('overloaded')
     this.attempts.end(outcome)

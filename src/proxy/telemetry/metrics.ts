@@ -59,10 +59,12 @@ export interface RequestTallies {
   buckets: Durations['buckets']
 }
 
-/** Counters for the calls to one upstream that one service of a peer has served. */
+/** Counters for the calls to one upstream that one service of a peer, or one subset, has served. */
 export interface ServedTallies extends RequestTallies {
   upstream: string
   target: UpstreamName
+  /** Set in the counters of a subset, which count no connections. */
+  subset?: string | undefined
   connections: Tally
   failedConnections: Tally
   /** TCP connections that got a response. */
@@ -119,6 +121,8 @@ export class ProxyMetrics {
   readonly remoteDenials = new Map<string, Map<string, number>>()
   /** By upstream and target. */
   readonly #served = new Map<string, ServedTallies>()
+  /** By upstream, target and subset. */
+  readonly #subsets = new Map<string, ServedTallies>()
   /** The number of denial series of each peer and partition, for the limit `maxDenialSeries`. */
   readonly #denialSeries = new Map<string, number>()
   readonly #families = new Map<string, Family>()
@@ -204,6 +208,11 @@ export class ProxyMetrics {
       'isthmus_proxy_peer_connections_total',
       'TCP connections by the peer and service that they went to, after redirects and failover.',
       ['upstream', 'peer', 'target', 'outcome'],
+    )
+    this.#counter(
+      'isthmus_proxy_subset_requests_total',
+      'Requests by the subset and cluster that they went to. The peer is empty for this cluster.',
+      ['upstream', 'peer', 'target', 'subset', 'class'],
     )
     this.#counter('isthmus_proxy_dropped_records_total', 'Lines of the access log and spans that were dropped.', ['kind'])
     this.#counter('isthmus_proxy_decisions_total', 'Intention decisions about requests and TCP connections.', ['decision'])
@@ -323,12 +332,9 @@ export class ProxyMetrics {
     const known = this.#served.get(key)
     if (known) return known
     const labels = { upstream, peer, target: service }
-    const requests = (cls: StatusClass) => this.#tally('isthmus_proxy_peer_requests_total', { ...labels, class: cls })
     const connections = (outcome: 'ok' | 'failed') => this.#tally('isthmus_proxy_peer_connections_total', { ...labels, outcome })
     const served: ServedTallies = {
-      byClass: [requests('none'), requests('1xx'), requests('2xx'), requests('3xx'), requests('4xx'), requests('5xx')],
-      seconds: { count: 0 },
-      buckets: new Float64Array(durationBoundsMs.length + 1),
+      ...this.#requestTallies('isthmus_proxy_peer_requests_total', labels),
       upstream,
       target: { service, peer },
       connections: connections('ok'),
@@ -341,6 +347,22 @@ export class ProxyMetrics {
 
   allServed(): Iterable<ServedTallies> {
     return this.#served.values()
+  }
+
+  subsetCalls(upstream: string, { service, peer, subset = '' }: UpstreamResource): ServedTallies {
+    return this.#subsets.getOrInsertComputed([upstream, peer, service, subset].join('\0'), () => ({
+      ...this.#requestTallies('isthmus_proxy_subset_requests_total', { upstream, peer, target: service, subset }),
+      upstream,
+      target: { service, peer },
+      subset,
+      connections: { count: 0 },
+      failedConnections: { count: 0 },
+      answered: 0,
+    }))
+  }
+
+  allSubsetCalls(): Iterable<ServedTallies> {
+    return this.#subsets.values()
   }
 
   /** Lists each left target and ejected instance once, although a gateway has a router for each peer that calls. */
@@ -438,6 +460,16 @@ export class ProxyMetrics {
     for (const count of this.abandoned.values()) sum += count
     for (const { answered } of this.#served.values()) sum += answered
     return sum
+  }
+
+  /** Returns tallies whose durations are only for traffic reports. */
+  #requestTallies(name: string, labels: Record<string, string>): RequestTallies {
+    const of = (cls: StatusClass) => this.#tally(name, { ...labels, class: cls })
+    return {
+      byClass: [of('none'), of('1xx'), of('2xx'), of('3xx'), of('4xx'), of('5xx')],
+      seconds: { count: 0 },
+      buckets: new Float64Array(durationBoundsMs.length + 1),
+    }
   }
 
   #counter(name: string, help: string, labelNames: string[]): void {

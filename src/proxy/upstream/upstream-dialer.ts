@@ -38,6 +38,7 @@ import { measureGateways, UpstreamGateways } from './upstream-gateways.ts'
 import { unreachedCause, type FailedDial } from './unreached-cause.ts'
 import type { Cause } from '../telemetry/request-record.ts'
 import { instanceProtocol } from '../../wire/peering/instance-protocol.ts'
+import { subsetProtocol } from '../../wire/peering/subset-protocol.ts'
 import { isAtLimit } from '../io/limit-alert.ts'
 import { overflow, type UpstreamLimits } from './upstream-limits.ts'
 import { probeLimits } from './probes.ts'
@@ -138,7 +139,7 @@ export class UpstreamDialer {
   /** The owner's limits must already have the plan. */
   update(plan: UpstreamPlan, identity: ProxyIdentity): void {
     const { key, context } = this.#contexts.get(identity, plan.rootPems)
-    const { sni } = plan.resource
+    const { sni, subset = '' } = plan.resource
     this.#identity = identity
     this.target = {
       sni,
@@ -149,7 +150,7 @@ export class UpstreamDialer {
       isOfPeer: isBehindGateways(plan.resource),
       leavesCluster: plan.resource.peer !== '' && plan.behind === undefined,
     }
-    this.key = this.#outside?.key ?? `${key}/${sni}`
+    this.key = this.#outside?.key ?? `${key}/${sni}/${subset}`
     if (plan === this.#plan) return
     this.#plan = plan
     this.#cause = undefined
@@ -196,9 +197,10 @@ export class UpstreamDialer {
 
   /** Returns the ALPN protocols to offer. HTTP/1.1 requests share multiplexed sessions if the server is an isthmus proxy. */
   #alpnFor(endpoint: Endpoint): readonly string[] {
-    const { protocol } = this.#plan.resource
+    const { protocol, peer, subset } = this.#plan.resource
     if (this.multiplexesTcp(endpoint)) return tcpProtocols
-    return protocol === 'http' ? [muxProtocol, 'http/1.1'] : isHttp2(protocol) ? [isthmusHttp2, 'h2'] : []
+    const asked = peer && subset ? [subsetProtocol(subset)] : []
+    return protocol === 'http' ? [muxProtocol, 'http/1.1', ...asked] : isHttp2(protocol) ? [isthmusHttp2, 'h2', ...asked] : []
   }
 
   pick(tried: ReadonlySet<string>, hash: number | undefined): Endpoint | undefined {

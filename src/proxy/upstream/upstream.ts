@@ -82,6 +82,7 @@ export class Upstream {
   readonly #gauges: ProxyMetrics['gauges']
   readonly #metrics: ProxyMetrics
   #served: ServedTallies | undefined
+  #subsetCalls: ServedTallies | undefined
   /** Open TCP tunnels. They are tracked here because the pool does not know the tunnels that have a connection of their own. */
   readonly #tunnels = new ChurnMap<TunnelEnd, (verdict: Verdict) => void>()
   #plan: UpstreamPlan
@@ -158,6 +159,12 @@ export class Upstream {
     return resource.peer === '' ? undefined : (this.#served ??= this.#metrics.served(names.dialledOf(name), resource))
   }
 
+  /** Counts the requests that a subset serves, here or in a peer; undefined without a subset. */
+  get subsetCalls(): ServedTallies | undefined {
+    const { name, resource } = this.#plan
+    return resource.subset === undefined ? undefined : (this.#subsetCalls ??= this.#metrics.subsetCalls(names.dialledOf(name), resource))
+  }
+
   /** Lists the ejected instances while others get the calls. Gateways are no instances, and a target without any has no calls to move. */
   #ejectedInstances(): Avoided[] {
     const { name, resource } = this.#plan
@@ -203,7 +210,7 @@ export class Upstream {
     this.#plan = plan
     if (key !== this.#dialer.key) this.#pool.setKey(this.#dialer.key)
     if (samePlan) return
-    this.#addresses = undefined
+    this.#addresses = this.#subsetCalls = undefined
     this.lastResort.update(plan.resource.lastResort, performance.now())
     this.#showTier()
     this.#followInstances()

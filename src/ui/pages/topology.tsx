@@ -171,7 +171,7 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
       {measured.map(each => (
         <>
           <span class="line">
-            {(other.targets.length > 0 || each.ServedBy) && <span class="hint">All calls to {nameText(nameOf(each))}</span>}
+            {(other.targets.length > 0 || each.ServedBy || each.Subsets) && <span class="hint">All calls to {nameText(nameOf(each))}</span>}
             <RatesLine rates={each} />
           </span>
           <Destinations {...each} />
@@ -199,13 +199,21 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
   )
 }
 
-/** Shows the peers that have served an upstream's calls, and the targets and instances that those calls avoid. */
-function Destinations({ ServedBy = [], Avoided = [] }: Rates) {
+/** Shows the peers and subsets that have served an upstream's calls, and the targets and instances that those calls avoid. */
+function Destinations({ ServedBy = [], Subsets = [], Avoided = [] }: Rates) {
   return (
     <>
       {ServedBy.map(each => (
         <span class="line">
           <span class="hint">Served by {nameText({ service: each.Service, peer: each.Peer })}</span>
+          <RatesLine rates={each} />
+        </span>
+      ))}
+      {Subsets.map(each => (
+        <span class="line">
+          <span class="hint">
+            Subset {each.Subset} of {nameText({ service: each.Service, peer: each.Peer })}
+          </span>
           <RatesLine rates={each} />
         </span>
       ))}

@@ -21,7 +21,7 @@ export const reportLimits = {
   usage: 256,
   usagePerOrigin: 32,
   targets: 8,
-  /** The most services of peers for which one upstream's calls are counted. */
+  /** The most services of peers, and the most subsets, for which one upstream's calls are counted. */
   served: 32,
   guestRefusals: 64,
   limits: 64,
@@ -103,6 +103,8 @@ export const AvoidedTarget = z.object({
 })
 export type AvoidedTarget = z.infer<typeof AvoidedTarget>
 
+const Served = z.array(Counts.extend({ ...otherEnd, subset: name.optional() })).max(reportLimits.served)
+
 export const UpstreamCounts = CallCounts.extend({
   ...otherEnd,
   /** Set if all calls now go to one service of a peer or of another partition. */
@@ -112,7 +114,9 @@ export const UpstreamCounts = CallCounts.extend({
   /** The failover targets currently in use, named as in `isthmus why`. */
   failovers: z.array(name).max(reportLimits.targets).optional(),
   /** The calls that went to services of peers, if the upstream does not itself name a peer. */
-  servedBy: z.array(Counts.extend(otherEnd)).max(reportLimits.served).optional(),
+  servedBy: Served.optional(),
+  /** The requests that went to subsets, here or in peers. Those of peers are also in `servedBy`. */
+  subsets: Served.optional(),
   avoided: z.array(AvoidedTarget).max(reportLimits.targets).optional(),
 })
 export type UpstreamCounts = z.infer<typeof UpstreamCounts>

@@ -70,7 +70,8 @@ const otherKeys = {
   notInConfigEntries: `isthmus-restart isthmus-sidecars-token isthmus-follows-file isthmus_wan_bind_address isthmus_wan_bind_port isthmus_hold_port isthmus_source_address
     isthmus_dedicated isthmus_http_proxy_port isthmus_terminate_http isthmus-served-elsewhere isthmus_both_loopbacks
     isthmus_allowed_origins isthmus_app_url isthmus_app_ca isthmus_app_server_name
-    isthmus-dns isthmus-host-wide-names isthmus-notifies isthmus-max-connections isthmus-unserved isthmus-selects-instances isthmus-last-resort`,
+    isthmus-dns isthmus-host-wide-names isthmus-notifies isthmus-max-connections isthmus-unserved isthmus-selects-instances isthmus-last-resort
+    isthmus-keeps-subsets isthmus-subsets isthmus-lacking-subsets`,
 }
 
 for (const kind of Object.keys(configEntryKinds) as ConfigEntryKind[]) {

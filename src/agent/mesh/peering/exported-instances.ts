@@ -29,8 +29,14 @@ export function exportedInstances(chain: DiscoveryChain, peer: string, tables: T
 
 /** True if every gateway that gets calls passes the chain's connections through to the instance that the caller names. */
 function selectInstances(gateways: readonly CheckServiceNode[], chain: DiscoveryChain): boolean {
-  const selects = ({ service }: CheckServiceNode) =>
-    service.meta?.[selectsInstancesMeta] === 'true' && !terminatesTls(chain, service.proxy.config)
+  return everyGatewayInUse(
+    gateways,
+    ({ service }) => service.meta?.[selectsInstancesMeta] === 'true' && !terminatesTls(chain, service.proxy.config),
+  )
+}
+
+/** True if at least one gateway passes the test, and those that fail it get no calls. */
+export function everyGatewayInUse(gateways: readonly CheckServiceNode[], test: (gateway: CheckServiceNode) => boolean): boolean {
   const getsNoCalls = (gateway: CheckServiceNode) => isDown(servingStatus({ node: gateway.node, checks: [...exportedChecks(gateway)] }))
-  return gateways.some(selects) && gateways.every(each => selects(each) || getsNoCalls(each))
+  return gateways.some(test) && gateways.every(each => test(each) || getsNoCalls(each))
 }

@@ -23,11 +23,13 @@ import { areAllStopping, lastResortOf } from '../../state/catalog/drains.ts'
 import { readTogether, type ReadSet } from '../../state/catalog/tables/read-set.ts'
 import type { LastResortCause } from '../../../mesh/failures/avoidance.ts'
 import { isDrained, lastResortMeta } from '../../../mesh/routing/drain.ts'
+import { sharesSubsets } from '../../state/catalog/entries/subset-peers.ts'
 import { exportedChecks, servingInstances } from '../../state/catalog/liveness-check.ts'
 import { nameOwner } from '../../state/catalog/name-owner.ts'
 import type { Changed, Reading, Tables } from '../../state/catalog/tables/tables.ts'
 import { exportable, exportedNames } from './exported-names.ts'
 import { exportedInstances } from './exported-instances.ts'
+import { exportedSubsets } from './exported-subsets.ts'
 import { encodeSet, type EncodedSet } from './encoded-set.ts'
 import { noInstances, type ExportedResources, type ExportedResource } from './outbox.ts'
 import { addressesToWire, flatten, nodeToWire, toWire } from './instance-codec.ts'
@@ -70,6 +72,8 @@ interface Row {
   /** The other local services that the chain leads or fails over to, in the spelling of their certificates. */
   targets: readonly { service: string; isHealthy: boolean }[]
   plain: readonly CheckServiceNode[]
+  /** True if the peer may ask for the service's subsets. */
+  sharesSubsets: boolean
   /** True if the name has no ordinary instance, and its chain leads to no healthy one. A peer cannot tell that from a working redirect. */
   isUnserved: boolean
   lastResort: LastResortCause | undefined
@@ -308,9 +312,11 @@ export class Exporter {
     const mark = row.isUnserved ? unservedMeta : isServedElsewhere ? servedElsewhereMeta : undefined
     const keyed = chain && this.extensions?.instances ? JSON.stringify(exportedInstances(chain, peer, tables)) : undefined
     const lastResort = row.lastResort ?? (this.#areGatewaysStopping ? 'stopping' : undefined)
-    const from = [this.#gateways.index, this.#sharings, protocol, mark, lastResort, keyed, ...others]
+    const subsets = chain && this.extensions && row.sharesSubsets ? exportedSubsets(chain, tables) : []
+    const meta = { ...(mark && { [mark]: 'true' }), ...(lastResort && { [lastResortMeta]: lastResort }), ...Object.fromEntries(subsets) }
+    const from = [this.#gateways.index, this.#sharings, protocol, JSON.stringify(meta), keyed, ...others]
     return this.#make(into, `virtual ${name}`, from, () => {
-      const proxies = this.#synthetic(row, others, { ...(mark && { [mark]: 'true' }), ...(lastResort && { [lastResortMeta]: lastResort }) })
+      const proxies = this.#synthetic(row, others, meta)
       const [first] = proxies
       if (first && keyed) first.Service = withKeyedInstances(first.Service!, keyed)
       return encodeNodes(proxies)
@@ -339,6 +345,7 @@ export class Exporter {
     const instances = tables.instances(name)
     const connect = tables.connectInstances(name)
     const chain = readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain })
+    const member = sharesSubsets(tables, name, this.#options.peer)
     const found = nameOwner(exportable(name, instances.value)).instances
     const plain = before && isSameList(before.plain, found) ? before.plain : found
     const compiled = chain.value.ok ? chain.value.chain : undefined
@@ -350,7 +357,7 @@ export class Exporter {
     }))
     const serving = behind.filter(({ value }) => servingInstances(value).healthy > 0).map(each => each.service)
     const lastResort = readTogether(reads => lastResortOfName(name, serving, tables, reads))
-    const readings = [instances, connect, chain, lastResort, ...behind]
+    const readings = [instances, connect, chain, lastResort, member, ...behind]
     return {
       name,
       topics: [...new Set(readings.flatMap(each => each.topics))],
@@ -363,6 +370,7 @@ export class Exporter {
       plain,
       isUnserved: plain.length === 0 && compiled !== undefined && serving.length === 0,
       lastResort: lastResort.value,
+      sharesSubsets: member.value,
     }
   }
 

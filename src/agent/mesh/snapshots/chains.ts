@@ -18,6 +18,7 @@ import { exportedChain } from '../../state/catalog/partition-exports.ts'
 import { closedTarget, exportedTarget, resolvedTarget } from './partition-targets.ts'
 import { clusterOf } from './place.ts'
 import { skipDenyingTargets } from './denying-targets.ts'
+import { keepSubsets } from './kept-subsets.ts'
 import { markLastResorts } from './last-resorts.ts'
 
 export function addLocalUpstream(dialled: Dialled, builder: SnapshotBuilder, context: SnapshotContext): void {
@@ -110,8 +111,9 @@ function addTargets(
     const resource = targetOf(target, chain, node, dialled, builder, context)
     if (resource !== undefined) resources.set(target.id, resource)
   }
+  const kept = keepSubsets(withoutAbsentTargets(chain, resources), resources, builder, context)
   markLastResorts(resources, dialled.proxy, builder, context)
-  const served = skipDenyingTargets(withoutAbsentTargets(chain, resources), resources, dialled.proxy, builder, context)
+  const served = skipDenyingTargets(kept, resources, dialled.proxy, builder, context)
   const targets: Record<string, string> = {}
   for (const [id, resource] of resources) {
     if (!Object.hasOwn(served.targets, id)) continue
@@ -204,7 +206,8 @@ function targetOf(
   // Certificates use the spelling that the service was registered with.
   const spiffeIds = [serviceId(context.ca.trustDomain, datacenter, spelling, partition)]
   const isApp = instances.some(each => isManaged(each.service))
-  return { service, peer: '', protocol: '', sni, spiffeIds, endpoints, ...traffic, ...(isApp && { waitsLong: true }) }
+  const ofSubset = target.serviceSubset ? { subset: target.serviceSubset } : {}
+  return { service, peer: '', protocol: '', sni, spiffeIds, endpoints, ...ofSubset, ...traffic, ...(isApp && { waitsLong: true }) }
 }
 
 /** Reads `PrioritizeByLocality` from the resolver of a local target, or else from proxy-defaults. */

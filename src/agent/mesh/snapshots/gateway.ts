@@ -18,6 +18,7 @@ import { externalSni, internalSni } from '../../../mesh/names/sni.ts'
 import { names, type Self, type SniRoute } from '../../../mesh/snapshot/snapshot.ts'
 import { meshGatewayId } from '../../../mesh/names/spiffe.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
+import { sharesSubsets } from '../../state/catalog/entries/subset-peers.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../../state/catalog/name-owner.ts'
 import { addChain } from './chains.ts'
 import { allDown, isSoleInstance, lanEndpoints, wanEndpoints } from '../../state/catalog/endpoints.ts'
@@ -250,7 +251,8 @@ function addExternalNames(
     if (route.upstream !== undefined && !hasRoots) continue
     const sni = externalSni(route.service, peer, ca.trustDomain, tables.partitionName)
     const failover = failovers?.find(({ needs }) => exported.includes('*') || exported.includes(needs))
-    builder.add('exported', sni, { sni, peer, ...route, ...failover?.route })
+    const keepsSubsets = route.upstream !== undefined && builder.read(sharesSubsets(tables, route.service, peer))
+    builder.add('exported', sni, { sni, peer, ...route, ...failover?.route, ...(keepsSubsets && { keepsSubsets }) })
   }
 }
 

@@ -11,11 +11,13 @@ export class TargetSum {
   readonly failovers = new Set<string>()
   /** The calls that services of peers have served, by qualified name. */
   readonly served = new Map<string, { target: Target; sum: RateSum }>()
+  /** The requests that subsets have served, by subset and qualified name. */
+  readonly subsets = new Map<string, { target: Target; subset: string; sum: RateSum }>()
   /** The left targets and ejected instances, each with the earliest trial of any proxy. */
   readonly avoided = new Map<string, AvoidedTarget>()
 
   add(
-    { target, deniedBy = [], failovers = [], servedBy = [], avoided = [] }: UpstreamCounts,
+    { target, deniedBy = [], failovers = [], servedBy = [], subsets = [], avoided = [] }: UpstreamCounts,
     report: Pick<TrafficReport, 'windowMs' | 'boundsMs'>,
   ): void {
     this.only ??= target
@@ -28,6 +30,10 @@ export class TargetSum {
       const served = this.served.get(shown(each)) ?? { target: { service: each.service, peer: each.peer }, sum: new RateSum() }
       served.sum.add(each, report)
       this.served.set(shown(each), served)
+    }
+    for (const { service, peer, subset = '', ...counts } of subsets) {
+      const create = () => ({ target: { service, peer }, subset, sum: new RateSum() })
+      this.subsets.getOrInsertComputed(JSON.stringify([subset, service, peer]), create).sum.add(counts, report)
     }
     for (const each of avoided) {
       const key = `${each.name}\0${each.endpoint ?? ''}`

@@ -285,13 +285,17 @@ function ofTargets(
   targets: TargetSum,
   by: Authorizer,
   seesDetails: boolean,
-): Pick<UpstreamTraffic, 'denied' | 'failovers' | 'servedBy' | 'avoided'> {
+): Pick<UpstreamTraffic, 'denied' | 'failovers' | 'servedBy' | 'subsets' | 'avoided'> {
   const { denials, failovers } = targets
   const denied = rounded([...denials.values()].reduce((sum, { rate }) => sum + rate, 0))
   const servedBy = [...targets.served.values()]
     .filter(({ target }) => mayRead(by, target))
     .map(({ target, sum }) => Object.assign(otherEnd(target), sum.rates))
     .sort((a, b) => b.requests - a.requests)
+  const subsets = [...targets.subsets.values()]
+    .filter(({ target }) => mayRead(by, target))
+    .map(({ target, subset, sum }) => Object.assign(otherEnd(target), { subset }, sum.rates))
+    .sort((a, b) => a.subset.localeCompare(b.subset) || a.peer.localeCompare(b.peer))
   const avoided = [...targets.avoided.values()]
     .filter(each => mayRead(by, each))
     .slice(0, reportLimits.targets)
@@ -307,6 +311,7 @@ function ofTargets(
     ...(denied > 0 && { denied }),
     ...(failovers.size > 0 && { failovers: [...failovers] }),
     ...(servedBy.length > 0 && { servedBy }),
+    ...(subsets.length > 0 && { subsets }),
     ...(avoided.length > 0 && { avoided }),
   }
 }

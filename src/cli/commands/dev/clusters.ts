@@ -10,7 +10,7 @@ import { flagsFor } from '../../../api-client/settings.ts'
 import { startAgent, startGateway, startSidecar, type Agent } from '../../../index.ts'
 import { createLogger, type Logger } from '../../../lib/log.ts'
 import { anonymousAccessorId } from '../../../mesh/acl/authorizer.ts'
-import { selectsInstancesMeta } from '../../../mesh/catalog/keyed-instances.ts'
+import { gatewayFeatures } from '../../../mesh/routing/gateway-features.ts'
 import { clientOnlyId } from '../../../mesh/catalog/client-only.ts'
 import { AgentClient } from '../../../api-client/client.ts'
 import type { Method, RequestPath, RequestOf, ResponseOf } from '../../../wire/api/api.ts'
@@ -86,7 +86,7 @@ export async function startDevClusters(logger: Logger, context: CliContext, secu
       Name: 'mesh-gateway',
       Address: '127.0.0.1',
       Port: await freePort(preferred.gateway),
-      Meta: { [selectsInstancesMeta]: 'true' },
+      Meta: gatewayFeatures,
     })
     const options = async (cluster: DevCluster, proxyId: string, admin: number) => ({
       proxyId,

@@ -94,6 +94,7 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
     ...sorted(each.upstreams, sort === 'problems' ? 'name' : sort).flatMap(to => [
       [` -> ${shown(to)}`, '', ...cells(to, '')],
       ...(to.servedBy ?? []).map(by => [`    at ${shown(by)}`, '', ...cells(by, '')]),
+      ...(to.subsets ?? []).map(by => [`    ${by.subset} of ${shown(by)}`, '', ...cells(by, '')]),
     ]),
   ])
   const lines = columns(['SERVICE', 'UP', 'REQ/S', 'ERR', 'DENY/S', 'CONN/S', 'P50', 'P90', 'P99', 'CERT'], rows, width)

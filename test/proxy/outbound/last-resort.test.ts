@@ -22,9 +22,9 @@ async function start(t: Test, ...chain: Parameters<ChainScene['tell']>) {
 }
 
 t.test('calls leave a drained target, and return to it while the other one is down', async t => {
-  const { askAll, ask, health } = await start(t, failover, { v1: 'drained' })
+  const { askAll, ask, ...world } = await start(t, failover, { v1: 'drained' })
   t.strictSame(new Set(await askAll(10)), new Set(['v2']))
-  health({ v2: false })
+  world.health({ v2: false })
   await t.resolves(until(async () => (await ask()) === 'v1'))
 })
 

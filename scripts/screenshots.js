@@ -47,6 +47,7 @@ function definition([name, targets]) {
 for (const [name, services] of Object.entries(clusters)) {
   const gateway = { kind: 'mesh-gateway', name: 'mesh-gateway', address: '127.0.0.1', port: ports.pop() }
   const settings = {
+    secure: false,
     datacenter: name,
     node_name: `${name}-1`,
     data_dir: join(directory, name),

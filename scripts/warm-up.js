@@ -10,7 +10,10 @@ import { createInterface } from 'node:readline'
 export async function warmUp(dist) {
   const home = mkdtempSync(join(tmpdir(), 'isthmus-warm-up-'))
   const config = join(home, 'agent.hcl')
-  writeFileSync(config, 'node_name = "warm-up"\nbind_addr = "127.0.0.1"\nports { http = 0, dns = 0, grpc = -1, grpc_tls = 0 }\n')
+  writeFileSync(
+    config,
+    'secure = false\nnode_name = "warm-up"\nbind_addr = "127.0.0.1"\nports { http = 0, dns = 0, grpc = -1, grpc_tls = 0 }\n',
+  )
   const args = [join(dist, 'bin', 'isthmus.js'), 'agent', '--config-file', config, '--data-dir', join(home, 'data')]
   // No other variable may configure this agent. NODE_OPTIONS is part of a cache's name.
   const env = { HOME: home, NODE_OPTIONS: process.env.NODE_OPTIONS }

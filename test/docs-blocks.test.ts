@@ -208,7 +208,7 @@ async function tryHere(t: Test, page: string, blocks: Block[]): Promise<void> {
     hasAgent || !blocks.some(({ language }) => language === 'sh') ? new Map() : await startDev(t),
   )
   // Commands find an agent without an address only on its usual port.
-  const isSecure = blocks.some(({ text }) => /^secure = true/m.test(text))
+  const isSecure = hasAgent && blocks.some(({ text }) => text.includes('https = 8501'))
   const agent = { ISTHMUS_HTTP_ADDR: isSecure ? `https://127.0.0.1:${ports.replace('8501')}` : `127.0.0.1:${ports.replace('8500')}` }
   const replaced = blocks.map(block => ({ ...block, text: ports.replace(block.text) }))
   await shell(t, page, replaced, home, { ...env, ...agent })

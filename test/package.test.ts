@@ -160,7 +160,7 @@ t.test(
     mkdirSync(temporary)
     chmodSync(home, 0o755)
     chmodSync(temporary, 0o1777)
-    const settings = 'node_name = "alpha", bind_addr = "127.0.0.1", ports { http = 0, dns = -1, grpc = -1, grpc_tls = 0 }'
+    const settings = 'node_name = "alpha", bind_addr = "127.0.0.1", ports { https = 0, dns = -1, grpc = -1, grpc_tls = 0 }'
     const args = ['node_modules/isthmus/dist/bin/isthmus.js', 'agent', '--hcl', settings, '--data-dir', join(temporary, 'data')]
     for (const start of ['first start', 'second start']) {
       const agent = spawn(process.execPath, args, { cwd: home, uid, gid: uid, env: { TMPDIR: temporary } })

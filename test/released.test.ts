@@ -105,7 +105,7 @@ for (const { name: release } of releases) {
         t.match(await against(agent.httpUrl)(['snapshot', 'save', ...token, archive]), { code: 0, stderr: '' })
         await agent.close()
         renameSync(join(data, obsolete), join(directory, obsolete))
-        agent = await agentOf(t, folder, cluster, data, settings)
+        agent = await agentOf(t, folder, cluster, data, { secure: false, ...settings })
         const stdout = acl ? /^Restored snapshot\nACL tokens and policies were replaced/ : restoredWhole
         t.match(await against(agent.httpUrl)(['snapshot', 'restore', ...token, archive]), {
           code: 0,
@@ -149,7 +149,7 @@ for (const { name: release } of releases) {
 
   for (const cluster of named(folder, '-snapshot.tgz')) {
     t.test(`snapshot restore takes an archive of ${release}: ${cluster}`, async t => {
-      const agent = await agentOf(t, folder, cluster, join(temporaryDirectory('released'), 'data'))
+      const agent = await agentOf(t, folder, cluster, join(temporaryDirectory('released'), 'data'), { secure: false })
       const restored = await against(agent.httpUrl)(['snapshot', 'restore', join(folder, `${cluster}-snapshot.tgz`)])
       t.match(restored, { code: 0, stdout: restoredWhole, stderr: /^The replaced state was saved.*\n$/ })
       const answers = Object.entries(readJson(folder, `${cluster}-api.json`))

@@ -46,7 +46,7 @@ const [http, dns, grpc, port] = (await freePorts(4)) as [number, number, number,
 const encryptKey = randomBytes(32).toString('base64')
 
 async function startServer(): Promise<Server> {
-  const config = `node_name = "server" bind_addr = "127.0.0.1" data_dir = "${directory}" encrypt = "${encryptKey}" ports { http = ${http} dns = ${dns} grpc_tls = ${grpc} server = ${port} }`
+  const config = `secure = false node_name = "server" bind_addr = "127.0.0.1" data_dir = "${directory}" encrypt = "${encryptKey}" ports { http = ${http} dns = ${dns} grpc_tls = ${grpc} server = ${port} }`
   const running = endsWithUs(start(process.execPath, [cliPath, 'agent', '-hcl', config]))
   await until('the server is up', async () => (await call(http, '/v1/status/leader')).status === 200)
   return { running, pid: running.child.pid! }

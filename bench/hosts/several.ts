@@ -44,7 +44,7 @@ async function startServer(i: number) {
   const [http, dns, grpc, port] = (await freePorts(4)) as [number, number, number, number]
   const store = `store { etcd { endpoints = ["${etcd.endpoints[0]}"] } }`
   const ports = `ports { http = ${http} dns = ${dns} grpc_tls = ${grpc} server = ${port} }`
-  const config = `node_name = "server-${i}" bind_addr = "127.0.0.1" data_dir = "${join(directory, String(i))}" encrypt = "${encryptKey}" ${store} ${ports}`
+  const config = `secure = false node_name = "server-${i}" bind_addr = "127.0.0.1" data_dir = "${join(directory, String(i))}" encrypt = "${encryptKey}" ${store} ${ports}`
   const running = endsWithUs(start(process.execPath, [cliPath, 'agent', '-hcl', config]))
   await until(`server ${i} is up`, async () => (await call(http, '/v1/status/leader')).status === 200)
   return { http, port, pid: running.child.pid!, running }

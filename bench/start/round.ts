@@ -45,7 +45,13 @@ export async function measureRound({ name, program, env }: Contender): Promise<M
     performance: { raft_multiplier: 1 },
     disable_update_check: true,
   }
-  const listeners = { node_name: 'one', bind_addr: loopback, ports, connect: { enabled: true }, ...(name === 'consul' && ofConsul) }
+  const listeners = {
+    node_name: 'one',
+    bind_addr: loopback,
+    ports,
+    connect: { enabled: true },
+    ...(name === 'consul' ? ofConsul : { secure: false }),
+  }
   const stored = file('stored.json', { ...listeners, server: true, bootstrap: true, data_dir: join(directory, 'data') })
   const figures = new Map<string, number>()
 

@@ -13,3 +13,6 @@ config_entries {
   bootstrap { Kind = "exported-services", Name = "default", Services { Name = "api", Consumers { Peer = "east" } } }
   bootstrap { Kind = "service-intentions", Name = "api", Sources { Name = "api", Peer = "east", Action = "allow" } }
 }
+
+# No ACLs and no HTTPS, to keep this example short. A real cluster should stay secure (docs/tls.md).
+secure = false

@@ -36,8 +36,8 @@ ready() {
   until on "$1" node ../../dist/bin/isthmus.js members >/dev/null 2>&1; do sleep 0.2; done
 }
 
-# The server.
-isthmus server agent --data-dir /run/server >/run/server.log 2>&1 &
+# The server. It has no ACLs, to keep this example short; a real cluster should stay secure (docs/tls.md).
+isthmus server agent --hcl secure=false --data-dir /run/server >/run/server.log 2>&1 &
 ready server
 isthmus server join-token create --uses 2 >/run/join-token
 isthmus server intention create -deny '*' '*'

@@ -11,3 +11,6 @@ store {
     key_file  = "/run/tls/west-server-consul-0-key.pem"
   }
 }
+
+# No ACLs and no HTTPS, to keep this example short. A real cluster should stay secure (docs/tls.md).
+secure = false

@@ -70,7 +70,8 @@ export interface Agent {
 
 /** Reads the configuration, opens the store and starts all servers. Fails with a MeshError that says what to change. */
 export async function startAgent(sources: ConfigSources, options: AgentOptions = {}): Promise<Agent> {
-  const config = loadConfig(sources)
+  // A server replaces this once it has read from its store whether the cluster is secure.
+  let config = loadConfig(sources)
   const { extension } = options
   if (extension && config.join) throw new MeshError('invalid', '--kubernetes needs a server; set server = true')
   const consulData = checkConsulData(config.dataDir, config.join ? 'client' : 'server')
@@ -85,7 +86,8 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
   let listeners: Listeners | undefined
   const reread = async () => {
     log?.reopen()
-    const next = loadConfig(sources)
+    const given = loadConfig(sources)
+    const next = config.secure && given.secure === undefined && !given.join ? given.asSecure() : given
     // Validate the TLS files first, so that unusable ones fail the reload before anything has changed.
     if (config.listeners.https) loadTlsFiles(next.tls.https)
     options.onConfig?.(next)
@@ -101,6 +103,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
       ? await openClient(config, config.join, context)
       : await (await import('./server-agent.ts')).openServer(config, context)
     const { parts, ca, left, grpcTlsPort, isNewCluster = false } = opened
+    config = opened.config
     if (isServer(parts)) await extension?.start(parts, logger, closing)
     listeners = await startListeners(config, { ...opened, logger, dnsNames: extension?.dnsNames, clock: options.clock }, closing)
     const { api, dnsPort } = listeners
@@ -146,6 +149,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
 
 /** The parts of a server or client agent that its listeners need. */
 export interface OpenedAgent extends Pick<ListenerOptions, 'parts' | 'ca' | 'relay' | 'startDns' | 'peerings' | 'peerPort'> {
+  config: AgentConfig
   left: Promise<void>
   grpcTlsPort?: number | undefined
   isNewCluster?: boolean
@@ -159,6 +163,7 @@ async function openClient(config: AgentConfig, settings: JoinSettings, context: 
   const { metrics, resolver } = parts
   const dns = { names, metrics, resolver, defaultToken: dnsToken, logger: context.logger, datacenter: parts.config.datacenter }
   return {
+    config,
     parts,
     ca,
     relay,

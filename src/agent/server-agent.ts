@@ -59,8 +59,8 @@ import { openAccessControl, openCa } from './wiring/server-identity.ts'
 import { openPeering } from './wiring/server-peering.ts'
 import { openOwnServices, openManagedServices } from './wiring/server-host.ts'
 
-export async function openServer(config: AgentConfig, context: WiringOptions): Promise<OpenedAgent> {
-  const { parts, names, peerings, peerPort, grpcTlsPort, left } = await wireAgent(config, context)
+export async function openServer(given: AgentConfig, context: WiringOptions): Promise<OpenedAgent> {
+  const { config, parts, names, peerings, peerPort, grpcTlsPort, left } = await wireAgent(given, context)
   const { tables, metrics, resolver, acl, ca, nodes } = parts
   const data = dataPlace(config)
   if (ca.isNew && data !== undefined) {
@@ -79,6 +79,7 @@ export async function openServer(config: AgentConfig, context: WiringOptions): P
     datacenter: config.datacenter,
   }
   return {
+    config,
     parts,
     ca,
     grpcTlsPort,
@@ -93,6 +94,8 @@ export async function openServer(config: AgentConfig, context: WiringOptions): P
 
 /** An agent without its HTTP and DNS servers. */
 export interface WiredAgent {
+  /** The configuration in force, which includes the cluster's stored choice of secure mode. */
+  config: AgentConfig
   parts: ServerParts
   /** The sources that DNS needs besides the catalog. */
   names: Pick<DnsServerOptions, 'freshness' | 'query' | 'partitionOf'>
@@ -119,14 +122,15 @@ interface WiringOptions extends AgentOptions {
 }
 
 /** Creates all parts and starts the gRPC server for peers, but not the HTTP and DNS servers. */
-export async function wireAgent(config: AgentConfig, options: WiringOptions): Promise<WiredAgent> {
+export async function wireAgent(given: AgentConfig, options: WiringOptions): Promise<WiredAgent> {
   const { logger, clock = systemClock } = options
-  const { datacenter } = config
+  const { datacenter } = given
   const { closing = new Closing() } = options
   try {
     const metrics = closing.keep(createRegistry('agent'), each => each.clear())
     const { promise: left, resolve: leave } = resolvable()
-    const opened = await openData(config, { ...options, clock, onOutdated: leave }, closing)
+    const { security, ...opened } = await openData(given, { ...options, clock, onOutdated: leave }, closing)
+    const { config } = security
     const { aclRecords, members, leaderStore, localNode, elected, showOwn, formatChange, shared: sightings, recordsOf, ...data } = opened
     const { store, tables, catalog, sessions, servers } = data
     const writes = new WriteFailures(clock)
@@ -231,6 +235,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       health,
       backup,
       dataDir: config.etcd && config.dataDir,
+      isUnprotected: () => !security.isChosen && !acl.resolver.deniesByDefault,
       ...later,
     })
     const notifier: Notifier = closing.keep(openServerNotifier({ config, servers, others, traffic, store, clock, logger }))
@@ -309,7 +314,7 @@ export async function wireAgent(config: AgentConfig, options: WiringOptions): Pr
       const isRecorded = !isHostOfUp(config.nodeMeta) || dirname(config.backupDir) !== config.dataDir
       closing.keep(keepDailyBackups({ directory: config.backupDir, isRecorded, backup, clusterName, accessVersion, clock, logger }))
     }
-    return { parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
+    return { config, parts, names, store, peerings, peerPort, grpcTlsPort, left, closing }
   } catch (error) {
     await closing.close()
     throw error

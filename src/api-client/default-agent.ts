@@ -1,7 +1,7 @@
 /**
  * Finds the agent for a command without an address. The default is 127.0.0.1:8500. If no agent listens there, this user's agent on port
  * 8501, which runs with `secure = true`, is used, or else the only agent of `isthmus up`. Other agents must be named, so that no command
- * reaches another cluster by accident.
+ * reaches another cluster by accident. If this user's secure agent also listens on 8500, its HTTPS port is used, where it gets the token.
  */
 import { existsSync } from 'node:fs'
 import { get } from 'node:http'
@@ -21,6 +21,8 @@ const pollMs = 500
 export async function withDefaultAgent(flags: HttpFlags, context: Environment, ports = usualPorts): Promise<HttpFlags> {
   if (namesAgent(flags, context)) return flags
   const agents = ownAgents(context.env['HOME'])
+  const withHttp = agents.find(each => each.httpUrl === `http://${host}:${ports.http}`)
+  if (withHttp) return { ...flags, httpAddr: withHttp.url }
   const ofUp = agents.filter(each => each.hostDirectory !== undefined)
   const secure = agents.find(each => portOf(each.url) === ports.https) ?? (ofUp.length === 1 ? ofUp[0] : undefined)
   if (secure === undefined) return flags
@@ -45,9 +47,10 @@ export async function awaitOwnAgent(
   if (findOwnAgent(home, named)) return flags
   for (;;) {
     await delay(pollMs, undefined, { ref: false })
-    if (isOver() || (named === undefined && (await listens(ports.http)))) return undefined
+    if (isOver()) return undefined
     const found = await withDefaultAgent(flags, context, ports)
     if (findOwnAgent(home, found.httpAddr ?? named)) return found
+    if (named === undefined && (await listens(ports.http))) return undefined
   }
 }
 

@@ -26,7 +26,7 @@ export const examples: Readonly<Record<string, readonly string[]>> = {
   import: ['api@vendor --listen 8080', 'api@west --for web'],
   resolve: ['db@acme', 'db@acme --format json', '12003'],
   dev: ['--secure'],
-  agent: ['--secure --datacenter west --data-dir data --client 0.0.0.0', '--join @host.token --data-dir data'],
+  agent: ['--datacenter west --data-dir data --client 0.0.0.0', '--join @host.token --data-dir data'],
   run: ['--as web -- curl http://api.virtual.west.consul/', '--join api.enrol --as api --port 8080 --protocol http -- node app.js'],
   sidecar: ['--as db --port 5432', '--for api --workers 2'],
   gateway: ['--address 10.0.0.1:8443 --wan-address mesh.example.com:8443'],

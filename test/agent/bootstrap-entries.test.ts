@@ -12,7 +12,14 @@ t.test('a start writes entries that are missing and names those that differ; a r
   const file = join(dir, 'agent.json')
   const write = (...bootstrap: object[]) => {
     const ports = { http: 0, dns: 0, grpc: -1, grpc_tls: 0 }
-    const config = { node_name: 'alpha', bind_addr: '127.0.0.1', data_dir: join(dir, 'data'), ports, config_entries: { bootstrap } }
+    const config = {
+      node_name: 'alpha',
+      secure: false,
+      bind_addr: '127.0.0.1',
+      data_dir: join(dir, 'data'),
+      ports,
+      config_entries: { bootstrap },
+    }
     writeFileSync(file, JSON.stringify(config))
   }
   let lines: { msg: string; level: string; entries?: string[]; keys?: string[] }[] = []

@@ -22,14 +22,14 @@ async function scene(t: Test) {
   const [http = 0, https = 0, other = 0] = await freePorts(3)
   const ports = { http, https }
   const context = (env: Record<string, string> = {}) => ({ env: { HOME: home, ...env } }) as unknown as CliContext
-  const secure = async (port: number, more = {}) => {
+  const secure = async (port: number, more = {}, http = -1) => {
     const [grpc_tls] = await freePorts(1)
     const flags = {
       secure: true,
       ...more,
       bind_addr: '127.0.0.1',
       data_dir: join(home, `data-${port}`),
-      ports: { https: port, dns: -1, grpc: -1, grpc_tls },
+      ports: { http, https: port, dns: -1, grpc: -1, grpc_tls },
     }
     const agent = await startAgent({ flags, env: { HOME: home } }, { logger: silentLogger() })
     t.teardown(() => agent.close())
@@ -59,6 +59,12 @@ t.test('a command without an address asks port 8501 only where nothing listens o
   t.same(await asked({}, { CONSUL_HTTP_TOKEN: 'for-8500' }), { ...plain, token: 'for-8500' })
   await agent.close()
   t.same(readdirSync(join(home, '.isthmus')), [], 'an agent that stops removes what it left')
+})
+
+t.test('a secure agent that also listens on 8500 is asked over HTTPS, with its token', async t => {
+  const { home, ports, secure, asked } = await scene(t)
+  await secure(ports.https, {}, ports.http)
+  t.match(await asked(), { url: `https://127.0.0.1:${ports.https}`, tokenFile: join(home, '.isthmus', String(ports.https), 'token') })
 })
 
 t.test('agents on other ports are listed, never asked', async t => {
@@ -151,7 +157,7 @@ t.test('an agent that is no longer secure says where its management token is', a
   const before = await secure(ports.https)
   await before.close()
   const data_dir = join(home, `data-${ports.https}`)
-  const flags = { bind_addr: '127.0.0.1', data_dir, ports: { http: ports.http, dns: -1, grpc: -1, grpc_tls: -1 } }
+  const flags = { secure: false, bind_addr: '127.0.0.1', data_dir, ports: { http: ports.http, dns: -1, grpc: -1, grpc_tls: -1 } }
   const agent = await startAgent({ flags, env: { HOME: home } }, { logger: silentLogger() })
   t.teardown(() => agent.close())
   const env = { HOME: home, ISTHMUS_HTTP_ADDR: agent.httpUrl }

@@ -27,7 +27,8 @@ t.test('an agent runs its watches, and others after its file has changed', async
   const write = (watches: string) =>
     writeFileSync(
       file,
-      `data_dir = "${dir}/data"
+      `secure = false
+data_dir = "${dir}/data"
 bind_addr = "127.0.0.1"
 ports { http = ${http} dns = ${dns} grpc_tls = ${grpcTls} }
 log_file = "${dir}/logs/"
@@ -79,7 +80,8 @@ t.test('a watch that cannot run is refused before the agent starts, by validate 
 t.test('limits of queries and sessions, and further addresses of the node, are those of the file', async t => {
   const dir = t.testdir()
   const [http, dns, grpcTls] = (await freePorts(3)) as [number, number, number]
-  const hcl = `data_dir = "${dir}/data"
+  const hcl = `secure = false
+data_dir = "${dir}/data"
 bind_addr = "127.0.0.1"
 ports { http = ${http} dns = ${dns} grpc_tls = ${grpcTls} }
 session_ttl_min = "2s"
@@ -105,7 +107,7 @@ t.test('an agent whose log cannot be written serves on', { skip: process.platfor
   const dir = t.testdir()
   const [http, dns, grpcTls] = (await freePorts(3)) as [number, number, number]
   const ports = `ports { http = ${http} dns = ${dns} grpc_tls = ${grpcTls} }`
-  const command = `exec "$0" "$1" agent -data-dir ${dir}/data -bind 127.0.0.1 -log-level debug -hcl '${ports}' >/dev/full 2>&1`
+  const command = `exec "$0" "$1" agent -data-dir ${dir}/data -bind 127.0.0.1 -log-level debug -hcl secure=false -hcl '${ports}' >/dev/full 2>&1`
   const agent = start('sh', ['-c', command, process.execPath, cliPath])
   t.teardown(() => agent.stop())
   await until('the agent', async () => (await call(http, '/v1/status/leader')).status === 200)

@@ -26,7 +26,7 @@ function scene(t: Test) {
 
 void t.test('a cluster whose ACLs are off or only report is not served as secure', async t => {
   const { start } = scene(t)
-  const plain = { ports: { ...common.ports, http: 0 } }
+  const plain = { secure: false, ports: { ...common.ports, http: 0 } }
   const first = await start(plain)
   t.match(await first.run('kv', 'put', 'a', 'b'), { code: 0 })
   const next = async () => /none yet; make it with: (.*)/.exec((await first.run('acl', 'mode')).stdout)?.[1]
@@ -36,14 +36,16 @@ void t.test('a cluster whose ACLs are off or only report is not served as secure
   await first.agent.close()
   await t.rejects(start({ secure: true }), {
     message:
-      'secure = true (--secure) enforces ACLs, and the ACL mode of this cluster is report; start the agent without it, run "isthmus acl bootstrap", "isthmus acl mode enforce", and start it with it again',
+      'secure mode enforces ACLs, and the ACL mode of this cluster is report; start the agent with secure = false, run "isthmus acl bootstrap", "isthmus acl mode enforce", and start it as before',
   })
 
   const second = await start(plain)
   const token = /SecretID: +(\S+)/.exec((await second.run('acl', 'bootstrap')).stdout)![1]!
   t.match(await second.run('acl', 'mode', 'off', `-token=${token}`), { code: 0 })
   await second.agent.close()
-  await t.rejects(start({ secure: true }), { message: /cluster is off; start the agent without it, run "isthmus acl mode enforce", and/ })
+  await t.rejects(start({ secure: true }), {
+    message: /cluster is off; start the agent with secure = false, run "isthmus acl mode enforce", and/,
+  })
 
   const third = await start({ secure: true, acl: { enabled: false } })
   t.match(await third.run('acl', 'mode', 'enforce', `-token=${token}`), { code: 0 }, 'another setting wins over secure')
@@ -51,7 +53,7 @@ void t.test('a cluster whose ACLs are off or only report is not served as secure
 
   const secure = await start({ secure: true })
   t.match(await secure.run('kv', 'get', 'a'), { code: 0, stdout: 'b\n' })
-  t.match(await secure.run('acl', 'mode', 'off'), { code: 1, stderr: /secure = true, which enforces ACLs; set acl \{ enabled = false \}/ })
+  t.match(await secure.run('acl', 'mode', 'off'), { code: 1, stderr: /secure mode, which enforces ACLs; set secure = false/ })
 })
 
 void t.test('the services of its own files are registered, also after a reload', async t => {
@@ -81,9 +83,9 @@ void t.test('with acl.enabled alone they need a token', async t => {
 void t.test('an address beyond loopback is judged by the mode that the cluster keeps', async t => {
   const { home, start } = scene(t)
   // An address of documentation (RFC 5737), which no agent here listens on.
-  const open = { ...common, data_dir: join(home, 'data'), client_addr: '192.0.2.1' }
+  const open = { ...common, secure: false, data_dir: join(home, 'data'), client_addr: '192.0.2.1' }
   t.throws(() => loadConfig({ flags: open, env: {} }), /without ACLs anyone who reaches it/)
-  const first = await start({ ports: { ...common.ports, http: 0 } })
+  const first = await start({ secure: false, ports: { ...common.ports, http: 0 } })
   await first.agent.close()
   await t.rejects(start(open), { message: /^client_addr 192\.0\.2\.1 is not a loopback address, and the ACL mode of this cluster is off:/ })
   const second = await start({ ports: { ...common.ports, http: 0 } })

@@ -39,7 +39,7 @@ async function scene(t: Test) {
     start: async (data?: string) => {
       await agent?.close()
       const ports = { http, dns: -1, grpc: -1, grpc_tls: -1, sidecar_min_port: sidecars[0], sidecar_max_port: sidecars[1] }
-      const flags = { node_name: 'one', bind_addr: '127.0.0.1', ports, ...(data && { data_dir: join(dir, data) }) }
+      const flags = { node_name: 'one', secure: false, bind_addr: '127.0.0.1', ports, ...(data && { data_dir: join(dir, data) }) }
       agent = await startAgent({ dev: data === undefined, env: {}, flags }, { logger })
       await registerPair((path, body) => call(http, path, { method: 'PUT', body }), apiPort, (app.address() as AddressInfo).port)
       return agent

@@ -19,7 +19,7 @@ const [http, dns, grpcTls, apiPort, gatewayPort, ...sidecars] = (await freePorts
 ]
 const ports = `ports { http = ${http}, dns = ${dns}, grpc_tls = ${grpcTls}, sidecar_min_port = ${sidecars[0]}, sidecar_max_port = ${sidecars.at(-1)} }`
 const t0 = t.testdir({
-  'agent.d': { 'ports.hcl': `bind_addr = "127.0.0.1"\n${ports}\n` },
+  'agent.d': { 'ports.hcl': `secure = false\nbind_addr = "127.0.0.1"\n${ports}\n` },
   'agent.env': '',
   'gateway.env': `ADDRESS=127.0.0.1:${gatewayPort}\nISTHMUS_HTTP_ADDR=127.0.0.1:${http}\n`,
   'sidecar-web.env': `ISTHMUS_HTTP_ADDR=127.0.0.1:${http}\n`,

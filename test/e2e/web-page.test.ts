@@ -48,7 +48,7 @@ t.test('an address beyond loopback needs a flag that says what it means', async 
     ['--client', '::'],
     ['--client', '10.0.0.1'],
   ]) {
-    const child = spawn(process.execPath, [cliPath, 'agent', '--data-dir', join(directory, 'data'), ...flags], {
+    const child = spawn(process.execPath, [cliPath, 'agent', '--data-dir', join(directory, 'data'), '--hcl', 'secure = false', ...flags], {
       stdio: ['ignore', 'pipe', 'pipe'],
     })
     let said = ''

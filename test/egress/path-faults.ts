@@ -50,7 +50,7 @@ for (const [side, address] of [
   ['west', west],
   ['east', '10.1.0.2'],
 ] as const) {
-  run(side, `agent --datacenter ${side} --bind ${address} --data-dir ${join(directory, side, 'data')}`)
+  run(side, `agent --hcl secure=false --datacenter ${side} --bind ${address} --data-dir ${join(directory, side, 'data')}`)
   await until(`the agent of ${side}`, async () => (await cli(side, 'members')).includes('alive'), 60_000)
 }
 createHttpServer((_, response) => response.end('ok')).listen(8080, '127.0.0.1')

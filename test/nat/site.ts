@@ -79,7 +79,7 @@ export class Site {
   }
 
   async start(): Promise<void> {
-    const config = `datacenter = "${this.name}" bind_addr = "${this.#address}" data_dir = "${join(this.#directory, 'data')}"`
+    const config = `secure = false datacenter = "${this.name}" bind_addr = "${this.#address}" data_dir = "${join(this.#directory, 'data')}"`
     this.processes.set('agent', this.#start(['agent', '--hcl', config]))
     await until(`the agent of ${this.name}`, () => this.api('GET', '/v1/agent/connect/ca/roots'))
     const apps = await this.ask('startApps', this.name)

@@ -149,6 +149,7 @@ export class ClusterProcess {
     await writeFile(
       join(directory, 'agent.json'),
       JSON.stringify({
+        secure: false,
         datacenter,
         node_name: `${datacenter}-1`,
         data_dir: join(directory, 'data'),

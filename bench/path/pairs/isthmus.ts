@@ -37,6 +37,7 @@ async function startSingleAgent(build: Build, directory: string, datacenter: str
   const config = {
     datacenter,
     node_name: `${datacenter}-1`,
+    secure: false,
     data_dir: join(directory, `${datacenter}-${http}`),
     bind_addr: '127.0.0.1',
     default_intention_policy: 'deny',

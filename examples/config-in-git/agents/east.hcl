@@ -18,3 +18,6 @@ service {
     sidecar_service {}
   }
 }
+
+# No ACLs and no HTTPS, to keep this example short. A real cluster should stay secure (docs/tls.md).
+secure = false

@@ -11,3 +11,6 @@ ports {
   sidecar_min_port = 29610
   sidecar_max_port = 29619
 }
+
+# No ACLs and no HTTPS, to keep this example short. A real cluster should stay secure (docs/tls.md).
+secure = false

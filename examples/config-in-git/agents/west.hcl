@@ -21,3 +21,6 @@ service {
     }
   }
 }
+
+# No ACLs and no HTTPS, to keep this example short. A real cluster should stay secure (docs/tls.md).
+secure = false

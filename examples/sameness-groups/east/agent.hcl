@@ -8,3 +8,6 @@ ports {
   sidecar_min_port = 29110
   sidecar_max_port = 29119
 }
+
+# No ACLs and no HTTPS, to keep this example short. A real cluster should stay secure (docs/tls.md).
+secure = false

@@ -19,7 +19,7 @@ import { joinSetting, judgeDevServer, judgeMembership, lackingKey } from './memb
 import type { Role } from './noted.ts'
 import { hasClusterKey, hasOwnData, judgeDataOf, judgeStoreOf } from './own-data.ts'
 import { FileConfig, type AgentSettings } from './schema.ts'
-import { resolveConfig, type AgentConfig } from './resolve.ts'
+import { resolveConfig, type AgentConfig, type ResolvedConfig } from './resolve.ts'
 import { tlsKeyHint } from './tls-settings.ts'
 import { checkUnenforcedKeys } from './unenforced-keys.ts'
 import { UnservedConfig } from './unserved.ts'
@@ -72,11 +72,16 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
   if (joins !== undefined && dev && file.server === undefined) {
     warnings.push(`${joins} has no meaning here: --dev starts a cluster of its own; set server = false to join as a client`)
   }
-  return { ...settled, join: join && withFiles(join, file.dataDir), warnings: [...warnings, ...settled.warnings] }
+  return {
+    ...settled,
+    join: join && withFiles(join, file.dataDir),
+    asSecure: () => loadConfig({ ...sources, flags: { ...sources.flags, secure: true } }, network),
+    warnings: [...warnings, ...settled.warnings],
+  }
 }
 
 /** Validates configuration files on their own. The agent that uses them may have more files and flags, and may run on another host. */
-export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, network: HostNetwork = readHostNetwork()): AgentConfig {
+export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, network: HostNetwork = readHostNetwork()): ResolvedConfig {
   const { file, unserved, warnings, hasSettings } = readSources(sources, addressesOf(network))
   if (!hasSettings && hasScriptChecks(file)) {
     // Another file of the agent may enable script checks.
@@ -90,7 +95,7 @@ export function judgeConfig(sources: Pick<ConfigSources, 'files' | 'format'>, ne
 }
 
 /** Returns the problems that would stop an agent with these files, unless flags, other files, its cluster or its data resolve them. */
-function judgeRole(file: FileConfig, unserved: UnservedConfig, settled: AgentConfig): string[] {
+function judgeRole(file: FileConfig, unserved: UnservedConfig, settled: ResolvedConfig): string[] {
   const { join, needsAcls } = settled
   const joins = join ? undefined : joinSetting(file, unserved)
   const problems = [

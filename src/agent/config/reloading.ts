@@ -25,6 +25,8 @@ const reloaded = new Set<keyof AgentConfig>([
   // Applied by the program that runs the agent.
   'watches',
   'warnings',
+  // Not a setting.
+  'asSecure',
 ])
 
 /** Settings whose names in the files differ from those of `AgentConfig`. */

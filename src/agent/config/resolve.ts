@@ -14,6 +14,7 @@ import { defaultReconnectTimeoutMs, joinKeys, type JoinKey } from './join-keys.t
 import { isClient, joinSettings, namedServers, refusePartitionOfServer, type JoinSettings, type ServerAddress } from './join-settings.ts'
 import { hasOwnData } from './own-data.ts'
 import { maxStoredBytes, splitAddresses, type FileConfig } from './schema.ts'
+import { statedSecurity } from './security-choice.ts'
 import { etcdSettings, type EtcdSettings } from './store-settings.ts'
 import { settleTls, tlsKeys, type TlsKey, type TlsSettings } from './tls-settings.ts'
 import { telemetryWarnings } from './telemetry-keys.ts'
@@ -80,14 +81,23 @@ export interface AgentConfig extends Omit<
   sidecarPorts: { min: number; max: number }
   exposePorts: { min: number; max: number }
   dev: boolean
+  /** Returns this configuration with `secure = true`. A server learns only from its store whether that applies. */
+  asSecure: () => AgentConfig
   /** Warnings for the operator, about settings without effect and choices that the agent made. */
   warnings: string[]
 }
 
+export type ResolvedConfig = Omit<AgentConfig, 'asSecure'>
+
 /** The `encrypt` key that the documentation and the examples show. */
 const exampleKey = 'bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4='
 
-export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: boolean, host: () => readonly HostAddress[]): AgentConfig {
+export function resolveConfig(
+  given: FileConfig,
+  unserved: UnservedConfig,
+  dev: boolean,
+  host: () => readonly HostAddress[],
+): ResolvedConfig {
   refuseMissing(unserved)
   const ignored: string[] = []
   const file = withoutWildcards(given, ignored)
@@ -140,7 +150,9 @@ export function resolveConfig(given: FileConfig, unserved: UnservedConfig, dev: 
   // Only a new cluster is checked here. An existing cluster has its ACL mode in the store, and AccessControl checks that mode before any
   // listener starts. A client agent gets the mode from its servers.
   const startsCluster = !join && !etcd && !hasOwnData(file.dataDir)
-  if (beyondLoopback !== undefined && startsCluster && !(acl.enabled && acl.defaultPolicy === 'deny')) throw refuseOpen(beyondLoopback)
+  const enforces = acl.enabled ?? (!dev && statedSecurity(file) === undefined)
+  const denies = enforces && (acl.defaultPolicy ?? (dev ? 'allow' : 'deny')) === 'deny'
+  if (beyondLoopback !== undefined && startsCluster && !denies) throw refuseOpen(beyondLoopback)
   const tcpAddress = (each: string | undefined, port: number) => (port < 0 || each === undefined ? undefined : { host: each, port })
   const httpAddress = (port: number) => (each: string | undefined) =>
     each?.startsWith('unix://')

@@ -210,8 +210,8 @@ export const FileConfig = z.object({
   autoReloadConfig: z.boolean().default(false),
   /** Allows client addresses beyond loopback even if ACLs do not deny by default. */
   allowUnauthenticatedClients: z.boolean().default(false),
-  /** HTTPS instead of HTTP, ACLs that deny by default, and a management token for the user who runs the agent. */
-  secure: z.boolean().default(false),
+  /** HTTPS instead of HTTP, ACLs that deny by default, and a management token for the user who runs the agent. Default: the choice in the store. */
+  secure: z.boolean().optional(),
   telemetry: Telemetry.prefault({}),
   /** The directory for seven daily backups. */
   backupDir: ofServers(z.string().min(1).optional(), 'only a server has the data'),

@@ -20,6 +20,8 @@ export const systemAgentHome = '/run/isthmus'
 
 export interface OwnAgent {
   url: string
+  /** The agent's plain HTTP address, if its configuration opens one. The token is never sent there. */
+  httpUrl?: string | undefined
   /**
    * The CA file that verifies the agent. Undefined if the system roots, or a CA directory that the user specified, must be used instead.
    */
@@ -34,13 +36,13 @@ export interface OwnAgent {
 }
 
 /** The content of `agent.json`. The process is identified by its start time, too, because another one may get its pid after a crash. */
-interface Description extends Pick<OwnAgent, 'url' | 'pair' | 'servedFile' | 'hostDirectory'> {
+interface Description extends Pick<OwnAgent, 'url' | 'httpUrl' | 'pair' | 'servedFile' | 'hostDirectory'> {
   pid: number
   realm: string
   start: string
 }
 
-type Access = Pick<OwnAgent, 'url' | 'pair' | 'servedFile' | 'hostDirectory'> & { ca: string; token: string }
+type Access = Pick<OwnAgent, 'url' | 'httpUrl' | 'pair' | 'servedFile' | 'hostDirectory'> & { ca: string; token: string }
 
 /** Creates an agent's folder. Throws if the home directory is not writable. */
 export function openOwnAgentFolder(home: string, agent: Access): OwnAgentFolder {
@@ -76,9 +78,10 @@ export class OwnAgentFolder {
     for (const path of [join(home, '.isthmus'), this.#path]) chmodSync(path, 0o700)
     this.writeCa(agent.ca)
     this.#write('token', agent.token)
-    const { url, pair, servedFile, hostDirectory } = agent
+    const { url, httpUrl, pair, servedFile, hostDirectory } = agent
     const description: Description = {
       url,
+      httpUrl,
       pair,
       servedFile,
       hostDirectory,
@@ -185,14 +188,14 @@ function foldersIn(home: string): string[] {
 function readFolder(path: string): OwnAgent | undefined {
   try {
     if (statSync(path).uid !== process.getuid?.() && !path.startsWith(`${systemAgentHome}/`)) return undefined
-    const { url, pair, servedFile, hostDirectory, pid, realm, start } = JSON.parse(
+    const { url, httpUrl, pair, servedFile, hostDirectory, pid, realm, start } = JSON.parse(
       readFileSync(join(path, 'agent.json'), 'utf8'),
     ) as Description
     const isRunning = realm === pidRealm() && processExists(pid) && start === startOfProcess(pid)
     if (!isRunning) return undefined
     const caFile = join(path, 'ca.pem')
     const verifies = servedFile === undefined || isVerifiedBy(certificatesOf(caFile), certificatesOf(servedFile))
-    return { url, pair, servedFile, hostDirectory, caFile: verifies ? caFile : undefined, tokenFile: join(path, 'token') }
+    return { url, httpUrl, pair, servedFile, hostDirectory, caFile: verifies ? caFile : undefined, tokenFile: join(path, 'token') }
   } catch {
     return undefined
   }

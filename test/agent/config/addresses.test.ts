@@ -113,6 +113,6 @@ t.test('client_addr may name several addresses, and none of this host', t => {
     listeners: { http: undefined, dns: undefined },
     warnings: ['client_addr names no address of this host: HTTP and DNS are closed'],
   })
-  t.throws(() => settled({ client_addr: '127.0.0.1 10.2.0.9' }), /client_addr 10\.2\.0\.9 is not a loopback address/)
+  t.throws(() => settled({ secure: false, client_addr: '127.0.0.1 10.2.0.9' }), /client_addr 10\.2\.0\.9 is not a loopback address/)
   t.end()
 })

@@ -17,7 +17,7 @@ t.test('a host joins with a token, and its services are those of the cluster', a
     t.teardown(() => running.stop())
     return running
   }
-  agent('server', '127.0.0.1', `http = ${http} dns = ${dns} grpc_tls = ${grpc} server = ${node}`, [])
+  agent('server', '127.0.0.1', `http = ${http} dns = ${dns} grpc_tls = ${grpc} server = ${node}`, ['-hcl', 'secure = false'])
   await until('the server is up', async () => (await call(http, '/v1/status/leader')).status === 200)
   const made = start(process.execPath, [cliPath, 'join-token', 'create', '--http-addr', `127.0.0.1:${http}`])
   const token = join(dir, 'token')

@@ -4,6 +4,7 @@ import { allow, apply, nodeAddress, resource, sh, wait } from './node.ts'
 
 // kube-proxy drops connections from the node's address to 127.0.0.1, so the app has a stated source address.
 const configuration = `
+secure = false
 datacenter = "west"
 data_dir = "west-data"
 bind_addr = "${nodeAddress}"

@@ -48,6 +48,7 @@ export async function startCluster(t: Pick<Test, 'teardown'>, name: string, more
     datacenter: name,
     node_name: name,
     bind_addr: '127.0.0.1',
+    secure: false,
     data_dir: join(directory, name),
     ports: { http, grpc_tls, server, dns: -1, grpc: -1 },
     ...more,

@@ -48,6 +48,7 @@ export async function agentParts(options: AgentPartsOptions = {}): Promise<TestA
   const { datacenter = 'dc1', nodeName = 'alpha', sidecarPorts, logger = silentLogger(), clock } = options
   const dir = options.dir ?? temporaryDirectory('agent')
   const flags = {
+    secure: false,
     datacenter,
     node_name: nodeName,
     node_id: options.nodeId ?? '8c652b4a-205d-67c9-7aee-11a8075af0f7',

@@ -109,7 +109,7 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     if (this.#mustEnforce && this.mode !== 'enforce') {
       throw new MeshError(
         'invalid',
-        `secure = true (--secure) enforces ACLs, and the ACL mode of this cluster is ${this.mode}; start the agent without it, run ${this.#stepsToEnforce}, and start it with it again`,
+        `secure mode enforces ACLs, and the ACL mode of this cluster is ${this.mode}; start the agent with secure = false, run ${this.#stepsToEnforce}, and start it as before`,
       )
     }
     if (enabled !== undefined && enabled !== (this.mode !== 'off')) {
@@ -153,7 +153,9 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
       )
     }
     if (mode !== 'enforce' && this.#mustEnforce) {
-      throw invalid('the agent runs with secure = true, which enforces ACLs; set acl { enabled = false } beside it and restart it first')
+      throw invalid(
+        'the agent runs in secure mode, which enforces ACLs; set secure = false, or acl { enabled = false } to keep HTTPS, and restart it first',
+      )
     }
     if (mode === 'enforce' && !this.isBootstrapped) {
       throw invalid(`there is no management token, and nobody could change anything; run ${this.#stepsToEnforce}`)

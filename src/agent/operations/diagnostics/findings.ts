@@ -37,7 +37,7 @@ import { unknownPeers } from './unknown-peers.ts'
 import { peerProblems } from './peer-problems.ts'
 import { type Found, type ClusterFacts, inOrder, problemsOf } from './problems.ts'
 import { runtimeProblems } from './runtime-problems.ts'
-import { type ServerFacts, replacedProblem, serverProblems, serverProblemsForTeams } from './server-problems.ts'
+import { type ServerFacts, replacedProblem, serverProblems, serverProblemsForTeams, unprotectedProblem } from './server-problems.ts'
 import { shareProblems } from './share-problems.ts'
 import { takeoverProblems } from './takeover-problems.ts'
 import { openRestrictionProblems, unenforcedProblems } from './unenforced-problems.ts'
@@ -62,6 +62,8 @@ export interface Facts {
   isUp: boolean
   /** True if the data is lost when the server stops. */
   isTemporary: boolean
+  /** True if ACLs do not deny by default, and the operator has not chosen that. */
+  isUnprotected: boolean
   /** The streams of the proxies that apply shares across routes. */
   streams: readonly ProxyStream[]
   explain: (source: ServiceName, service: string) => WhyReport
@@ -116,6 +118,7 @@ export function viewOf(facts: Facts, by: Authorizer): View {
       : []),
     ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
     ...(isOperator ? [...missingBackup(facts), ...hookProblems(scene, facts.hasPoster)] : []),
+    ...(isOperator && facts.isUnprotected ? [unprotectedProblem] : []),
     ...longChainProblems(scene, by),
     ...earlyTokenProblems(facts.earlyTokens, by),
     ...facts.brokenNames.flatMap(({ node, faults }) =>

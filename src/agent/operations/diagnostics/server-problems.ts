@@ -32,6 +32,14 @@ export const replacedProblem: Found = {
   advice: `${replacedAdvice}.`,
 }
 
+export const unprotectedProblem: Found = {
+  kind: 'security-unchosen',
+  severity: 'critical',
+  text: 'ACLs do not protect this cluster, so every account on its hosts can get any private key and change any intention.',
+  advice:
+    'To protect it without an outage, follow docs/acl.md#enable-acls-in-a-running-cluster. To keep it open, set secure = false on each server, and restart it.',
+}
+
 const seeState = advised`See ${isthmus`operator autopilot state`}.`
 
 /**

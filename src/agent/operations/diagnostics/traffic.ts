@@ -56,6 +56,8 @@ export interface TrafficOptions {
   explain: Facts['explain']
   isUp: boolean
   isTemporary: boolean
+  /** Only the partition `default` has it. */
+  isUnprotected?: () => boolean
   writes: Pick<WriteFailures, 'message'>
   /** Returns the servers' health. This may take a second, and fails if no etcd member responds. Only the partition `default` calls it. */
   health: () => Promise<ServersHealth>
@@ -291,6 +293,7 @@ export class Traffic {
       hasPoster: living.some(each => each.hooks.includes('notify')),
       isUp,
       isTemporary,
+      isUnprotected: this.#options.isUnprotected?.() ?? false,
       streams: routed?.streams ?? [],
       ca: ca.condition,
       namesServer: name => ca.namesServer?.(name) === true,

@@ -14,6 +14,7 @@ import { maxRestoredRevision } from '../store/record.ts'
 const ofEveryServer = [
   keys.clusterKey(),
   keys.dataFormat(),
+  keys.security(),
   keys.restore(),
   keys.partialRestore(),
   keys.partialBackup(),

@@ -145,6 +145,8 @@ export const keys = {
   clusterKey: () => 'cluster/key',
   /** -> the format of the data. Only if several servers share the store. */
   dataFormat: () => 'cluster/format',
+  /** -> { choice: SecurityChoice }: how the cluster was protected when its store was empty. No archive has it, and no restore changes it. */
+  security: () => 'cluster/security',
   /** -> Member: a node whose agent joined this cluster, by the id in its certificate. */
   member: (id: string) => `member/${part(id)}`,
   /** -> { untilMs }: a removed node, stored for as long as one of its certificates may be valid. */

@@ -26,6 +26,7 @@ import type { Topics } from '../../state/catalog/tables/topics.ts'
 import { Transactions } from '../../state/kv/transactions.ts'
 import type { AgentConfig } from '../../config/load.ts'
 import { openLocalNode } from '../../nodes/local/local-node.ts'
+import { openClusterSecurity } from './cluster-security.ts'
 import { refuseOtherDatacenter } from './new-cluster.ts'
 import { MemberTable } from '../../mesh/members/members.ts'
 import { awaitOwnPlace } from '../../nodes/servers/duplicate-servers.ts'
@@ -57,17 +58,19 @@ export interface DataOptions {
   migrations?: readonly Migration[] | undefined
 }
 
-export async function openData(config: AgentConfig, options: DataOptions, closing: Closing) {
+export async function openData(given: AgentConfig, options: DataOptions, closing: Closing) {
   const { logger, clock, migrations = presentMigrations } = options
-  const { datacenter, dataDir: dir, encryptKey, etcd } = config
+  const { datacenter, dataDir: dir, encryptKey, etcd } = given
   // A single server does not load the engine for etcd.
   const openEngine = options.openEngine ?? (etcd && (async () => (await import('./open-engine.ts')).openEtcd(etcd, options)))
   const isAlone = openEngine === undefined
   const ofMany = { dir, encryptKey, migrations, onOutdated: options.onOutdated, logger }
-  const sharedStore = openEngine && (await openClusterStoreOfMany({ ...ofMany, openEngine: () => openShared(openEngine, config) }))
+  const sharedStore = openEngine && (await openClusterStoreOfMany({ ...ofMany, openEngine: () => openShared(openEngine, given) }))
   const store = closing.keep(sharedStore ?? (await openClusterStore({ dir, logger })))
-  const audit = new AuditWriter({ store, server: config.nodeName, clock, logger })
+  const audit = new AuditWriter({ store, server: given.nodeName, clock, logger })
   store.aroundWrite = (txn, write) => audit.write(txn, write)
+  const security = await openClusterSecurity(given, store, logger)
+  const { config } = security
   const sightings = new SightingsTable()
   let aclRecords!: AclTables
   let members!: MemberTable
@@ -123,6 +126,7 @@ export async function openData(config: AgentConfig, options: DataOptions, closin
   const shared = isAlone ? undefined : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }))
   const leaderStore = elected.store
   return {
+    security,
     store,
     tables,
     localNode,

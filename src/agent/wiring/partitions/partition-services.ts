@@ -45,7 +45,10 @@ interface PartitionServicesOptions {
   logger: Logger
 }
 
-interface TrafficSources extends Pick<TrafficOptions, 'servers' | 'others' | 'writes' | 'health' | 'backup' | 'hookFailures' | 'dataDir'> {
+interface TrafficSources extends Pick<
+  TrafficOptions,
+  'servers' | 'others' | 'writes' | 'health' | 'backup' | 'hookFailures' | 'dataDir' | 'isUnprotected'
+> {
   /** A function, because the roster is created after the traffic reports, which it needs. */
   roster: () => ServerParts['roster']
   nodes: () => ServerParts['nodes']

@@ -80,7 +80,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
   const pair = verifyIncoming ? config.tls.https.pair : undefined
   const caFile = authorities && 'file' in authorities ? authorities.file : undefined
   const caPath = authorities && 'directory' in authorities ? authorities.directory : undefined
-  if (!config.secure && httpsUrl === undefined && managementTokenFile(config.dataDir))
+  if (config.secure === undefined && httpsUrl === undefined && managementTokenFile(config.dataDir))
     parts.logger.warn(
       'this agent ran with --secure before, and now serves plain HTTP, so its proxies cannot connect: add --secure unless that is intended',
     )
@@ -109,7 +109,7 @@ export function openOwnAccess(config: AgentConfig, parts: Parts, closing: Closin
   try {
     const servedFile = config.tls.https.pair?.certFile
     const hostDirectory = config.dataDir && isHostOfUp(config.nodeMeta) ? dirname(config.dataDir) : undefined
-    const description = { url, token, pair, servedFile, hostDirectory, ca: authoritiesOf(ca, caFile) }
+    const description = { url, httpUrl: localUrl(httpUrl), token, pair, servedFile, hostDirectory, ca: authoritiesOf(ca, caFile) }
     const folder = openOwnAgentFolder(unitHome ?? parts.home ?? homedir(), description)
     const roots = ca.onRootsChanged(() => folder.writeCa(authoritiesOf(ca, caFile)))
     closing.keep(roots)

@@ -114,6 +114,7 @@ async function configure(
 ): Promise<DevServer> {
   const [http, dns, grpcTls, nodes, sidecars] = await Promise.all([8500, 8600, 8503, 8300, 21_000].map(choose))
   const text = `server    = true
+secure    = false
 node_name = "${name}"
 node_id   = "${nodeId}"
 data_dir  = "${join(directory, name)}"

@@ -18,7 +18,15 @@ function configure(more: object): void {
   const ports = { http: 0, dns: -1, grpc: -1, grpc_tls: -1 }
   writeFileSync(
     file,
-    JSON.stringify({ node_name: 'alpha', bind_addr: '127.0.0.1', data_dir: join(directory, 'data'), log_level: 'off', ports, ...more }),
+    JSON.stringify({
+      node_name: 'alpha',
+      secure: false,
+      bind_addr: '127.0.0.1',
+      data_dir: join(directory, 'data'),
+      log_level: 'off',
+      ports,
+      ...more,
+    }),
   )
 }
 

@@ -25,7 +25,7 @@ async function scene(t: Test) {
   const data = join(dir, 'data')
   const [nodePort] = await freePorts(1)
   const ports = { http: 0, dns: -1, grpc_tls: 0, server: nodePort }
-  const flags = { server: true, node_name: 'one', bind_addr: '127.0.0.1', data_dir: data, log_level: 'err', encrypt, ports }
+  const flags = { server: true, node_name: 'one', secure: false, bind_addr: '127.0.0.1', data_dir: data, log_level: 'err', encrypt, ports }
   const start = async (...given: Parameters<typeof startAgent>) => {
     const agent = await startAgent(given[0], { logger, ...given[1] })
     agents.push(agent)

@@ -17,6 +17,7 @@ const kinds = {
   withoutCommands: words(`
     app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
     address-unreached app-on-one-host cache-stale import-down import-expiring update-lost memory-small metrics-unserved notify-failing
+    security-unchosen
     proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
     token-refused upstream-failover upstream-refusing upstream-slow target-left instance-ejected peer-unknown failover-omitted connections-remain`),
 }

@@ -15,7 +15,13 @@ t.test('all agents show the same log, with the origin of each change', { skip },
   const { endpoints } = closing.keep(await startEtcd({ flags: quickElection }), each => each.close())
   const dir = t.testdir()
   const start = async (node_name: string, more: object) => {
-    const common = { node_name, bind_addr: '127.0.0.1', data_dir: join(dir, node_name), encrypt: Buffer.alloc(32, 1).toString('base64') }
+    const common = {
+      node_name,
+      secure: false,
+      bind_addr: '127.0.0.1',
+      data_dir: join(dir, node_name),
+      encrypt: Buffer.alloc(32, 1).toString('base64'),
+    }
     const agent = await startAgent({ settings: { ...common, ...more } }, { logger: silentLogger() })
     return Number(new URL(closing.keep(agent, each => each.close()).httpUrl).port)
   }

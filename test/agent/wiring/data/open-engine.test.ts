@@ -15,7 +15,7 @@ const options = { skip: skipWithoutEtcd }
 /** Settings of a server in the words of its configuration file. */
 const serverWith = (etcd: Record<string, unknown>, more: Record<string, unknown> = {}) => ({
   env: {},
-  flags: { server: true, bind_addr: '127.0.0.1', encrypt, ports, store: { etcd }, ...more },
+  flags: { server: true, secure: false, bind_addr: '127.0.0.1', encrypt, ports, store: { etcd }, ...more },
 })
 
 function logged(): { lines: string[]; logger: ReturnType<typeof createLogger> } {

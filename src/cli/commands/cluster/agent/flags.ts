@@ -33,7 +33,11 @@ const settings: readonly SettingFlag[] = [
     read: wholeNumber,
     what: '1: start as a single server; more: requires store.etcd',
   },
-  { flag: '--secure', key: 'secure', what: 'serve HTTPS only, enforce ACLs, and give this user a management token' },
+  {
+    flag: '--secure',
+    key: 'secure',
+    what: 'serve HTTPS only, enforce ACLs, and give this user a management token; default for a new cluster',
+  },
   { flag: '--https-port <port>', key: 'ports.https', read: Number, what: 'port of the HTTP API over TLS' },
   { flag: '--advertise-wan <ip>', key: 'advertise_addr_wan', what: 'address for peers, if different from --advertise' },
   {

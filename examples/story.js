@@ -66,6 +66,8 @@ for (const signal of ['SIGINT', 'SIGTERM']) {
 export async function tell(folder, story) {
   process.chdir(folder)
   const data = mkdtempSync(join(tmpdir(), 'isthmus-example-'))
+  // Proxies remember their cluster there, and each run creates new clusters.
+  process.env.XDG_CACHE_HOME = data
   let code = 0
   try {
     await story(data)

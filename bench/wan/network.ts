@@ -89,7 +89,7 @@ export class Site {
   /** Returns the program's standard input. */
   start(name: string, ...command: string[]): Writable {
     const log = openSync(this.#logPath(name), 'w')
-    const env = { ...process.env, HOME: this.directory, XDG_CACHE_HOME: join(root, 'cache') }
+    const env = { ...process.env, HOME: this.directory, XDG_CACHE_HOME: join(this.directory, 'cache') }
     const child = spawn('nsenter', [this.#enter, ...command], { stdio: ['pipe', log, log], cwd: this.directory, env })
     closeSync(log)
     this.pids.set(name, child.pid!)

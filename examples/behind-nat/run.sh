@@ -35,7 +35,7 @@ END
 
 exec 3>&2
 quietly() {
-  ip netns exec "$1" node ../../dist/bin/isthmus.js "${@:2}"
+  XDG_CACHE_HOME=$scratch/$1-cache ip netns exec "$1" node ../../dist/bin/isthmus.js "${@:2}"
 }
 isthmus() {
   echo "$1 \$ isthmus ${*:2}" >&3

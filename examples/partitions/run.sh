@@ -7,6 +7,8 @@ if [ "${IN_NAMESPACES:-}" = "" ]; then
 fi
 # Only this script sees it.
 mount -t tmpfs tmpfs /run
+# Proxies remember their cluster there, and each run creates a new one.
+export XDG_CACHE_HOME=/run/cache
 ip link set lo up
 exec 3>&2
 

@@ -1,7 +1,8 @@
 // Runs one test file as a process, and counts its TAP output. tap's own runner is not used, because loading its coverage into each process takes
 // longer than most tests.
 import { spawnSync } from 'node:child_process'
-import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs'
+import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
+import { homedir, tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { runCommand } from './command.js'
 
@@ -52,6 +53,22 @@ function removeTestdirs(file) {
     if (entry.startsWith(file.replaceAll('/', '-'))) rmSync(join(folder, entry), { recursive: true, force: true, maxRetries: 3 })
 }
 
+/** The settings and caches of other programs stay in the real home directory. */
+const ofTools = {
+  XDG_CONFIG_HOME: join(homedir(), '.config'),
+  GIT_CONFIG_GLOBAL: join(homedir(), '.gitconfig'),
+  GOPATH: join(homedir(), 'go'),
+  GOCACHE: join(process.env.XDG_CACHE_HOME || join(homedir(), '.cache'), 'go-build'),
+  PYTHONUSERBASE: join(homedir(), '.local'),
+  npm_config_cache: join(homedir(), '.npm'),
+  npm_config_userconfig: join(homedir(), '.npmrc'),
+}
+
+/** Gives a test its own home directory, where secure agents publish their tokens and proxies remember their clusters. */
+function withHome({ XDG_CACHE_HOME: _cache, CACHE_DIRECTORY: _ofUnit, ...env }, home) {
+  return { ...ofTools, ...env, HOME: home }
+}
+
 /** Runs of one file take turns, because tap names a `testdir` after the file. */
 const lastRunOf = new Map()
 
@@ -78,10 +95,12 @@ export function testJob(name, { deep = false, timed = false, sourceMaps = false,
 
   async function run(previous) {
     await previous
+    const home = mkdtempSync(join(tmpdir(), 'isthmus-home-'))
     const ended = await runCommand([...(isIsolated ? inNamespace : []), process.execPath, ...flags, file], {
-      env,
+      env: withHome(env, home),
       timeoutS: timeoutS + 120,
     })
+    rmSync(home, { recursive: true, force: true, maxRetries: 3 })
     removeTestdirs(file)
     return resultOf(name, ended, deep)
   }

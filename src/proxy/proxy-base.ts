@@ -44,6 +44,8 @@ export interface ProxyOptions {
    */
   cacheDir?: string | undefined
   cachedPlan?: ControlOptions['cachedPlan']
+  /** The commands set this. It is off by default, so that a library writes nothing unasked. */
+  remembersCluster?: ControlOptions['remembersCluster']
   /** Called after each attempt that fails because the agent does not know the proxy. */
   onUnknown?: (() => void) | undefined
   /** Receives the TTL check updates that the app sends to the admin address. */

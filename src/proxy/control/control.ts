@@ -21,6 +21,7 @@ import { Subscriptions } from './subscriptions.ts'
 import { DefaultCalls } from './default-calls.ts'
 import { ProxyCache } from './cache.ts'
 import { OwnCache } from './own-cache.ts'
+import { KnownCluster } from './known-cluster.ts'
 import { Leaf } from './leaf.ts'
 import { warnOfMissingRules } from './missing-rules.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
@@ -44,6 +45,8 @@ export interface ControlOptions {
   cacheDir?: string | undefined
   /** If false, the proxy never starts with the plan in `cacheDir`, and waits for its agent. */
   cachedPlan?: boolean | undefined
+  /** If true, a proxy that has no cached plan stores its cluster in the user's cache directory, and refuses another after a restart. */
+  remembersCluster?: boolean | undefined
   /** True if the owner deletes the cache when the proxy is deregistered. */
   deletesCache?: boolean
   logger: Logger
@@ -100,11 +103,13 @@ export class Control {
     this.#defaultCalls = new DefaultCalls({ agent, proxyId, logger, signal: this.#abort.signal })
     const { cacheDir } = options
     this.#cache = cacheDir ? new ProxyCache(cacheDir, proxyId, logger) : undefined
-    this.#guard = new ClusterGuard(logger, this.#cache?.snapshotFile)
-    this.#ownCache =
-      cacheDir === undefined
-        ? new OwnCache({ proxyId, agent: () => [agent.at, options.agent.partition ?? []].flat().join(' '), logger })
-        : undefined
+    const ownCache = new OwnCache({ proxyId, agent: () => [agent.at, options.agent.partition ?? []].flat().join(' '), logger })
+    this.#ownCache = cacheDir === undefined ? ownCache : undefined
+    const lacksPlan = cacheDir === undefined || (cacheDir !== '' && options.cachedPlan === false)
+    // A client-only sidecar has no callers to admit.
+    const remembers = options.remembersCluster && lacksPlan && !clientOnlyService(proxyId)
+    const known = remembers ? new KnownCluster(() => ownCache.directory, logger) : undefined
+    this.#guard = new ClusterGuard(logger, this.#cache?.snapshotFile, known)
     const onSnapshot = (resources: ReadonlyMap<string, Resource>, revision: number) => this.#apply(resources, revision, true)
     const traffic = new TrafficReporter({ ...options, state: this, signal: this.#abort.signal })
     const answers = new QueryAnswers({ ...options, agent, signal: this.#abort.signal })

@@ -29,7 +29,8 @@ export class OwnCache {
     this.#options = options
   }
 
-  get #directory(): string | undefined {
+  /** Undefined if the user has no home directory. */
+  get directory(): string | undefined {
     const { agent, env = process.env } = this.#options
     const base = baseDirectory(env)
     return base && join(base, `proxies-${createHash('sha256').update(agent()).digest('hex').slice(0, 12)}`)
@@ -37,7 +38,7 @@ export class OwnCache {
 
   /** Loads the cached certificate, without creating the directory. */
   loadLeaf(): ProxyIdentity | undefined {
-    if (this.#directory === undefined || !existsSync(this.#directory)) return undefined
+    if (this.directory === undefined || !existsSync(this.directory)) return undefined
     return this.#open()?.loadLeaf()
   }
 
@@ -46,15 +47,15 @@ export class OwnCache {
   }
 
   delete(): void {
-    if (this.#directory !== undefined && existsSync(this.#directory)) this.#open()?.delete()
+    if (this.directory !== undefined && existsSync(this.directory)) this.#open()?.delete()
   }
 
   #open(): ProxyCache | undefined {
     if (this.#hasFailed) return undefined
     const { proxyId, logger } = this.#options
     try {
-      if (this.#directory === undefined) throw new Error('this user has no home directory')
-      return new ProxyCache(this.#directory, proxyId, logger)
+      if (this.directory === undefined) throw new Error('this user has no home directory')
+      return new ProxyCache(this.directory, proxyId, logger)
     } catch (error) {
       this.#hasFailed = true
       logger.warn(

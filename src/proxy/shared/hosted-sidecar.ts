@@ -113,6 +113,7 @@ export class HostedSidecar {
       proxyId,
       cacheDir,
       cachedPlan,
+      remembersCluster: true,
       agent: tokens.agentFor(() => this.entry.service),
       httpProxy: httpProxyOf(this.entry),
       sockets: this.#scope,

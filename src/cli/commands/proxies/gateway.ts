@@ -74,7 +74,8 @@ export function registerGateway(program: Command, context: CliContext): void {
         // The data plane is imported only in this function, so that other commands start faster.
         const { proxyId, agent, report } = registration
         const { cacheDir, cachedPlan } = flags
-        const options = { proxyId, agent, admin, cacheDir, cachedPlan, sockets, logger, report, onUnknown: () => registration.again() }
+        const onUnknown = () => registration.again()
+        const options = { proxyId, agent, admin, cacheDir, cachedPlan, remembersCluster: true, sockets, logger, report, onUnknown }
         if (isEdgeKind(kind))
           return (await import('../../../proxy/edge-gateway.ts')).startEdgeGateway({ ...options, kind, proxyProtocolFrom })
         if (kind === 'terminating-gateway')

@@ -165,6 +165,7 @@ class Run {
         agent,
         admin,
         cacheDir,
+        remembersCluster: true,
         logger: this.#logger,
         report,
         onUnknown,

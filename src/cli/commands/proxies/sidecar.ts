@@ -63,6 +63,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
           admin,
           cacheDir,
           cachedPlan,
+          remembersCluster: true,
           sockets,
           logger,
           report: registration?.report,

@@ -2,4 +2,3 @@
 server     = false
 datacenter = "west"
 retry_join = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-encrypt    = "bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4="

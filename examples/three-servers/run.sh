@@ -44,6 +44,9 @@ exec 3>&2
   node "$program" tls cert create -server -dc west -additional-ipaddress 10.0.0.1 -additional-ipaddress 10.0.0.2 -additional-ipaddress 10.0.0.3
 ) >/dev/null
 
+# The key with which the servers share their secrets, and the hosts join.
+echo "encrypt = \"$(node "$program" keygen)\"" >/run/tls/encrypt.hcl
+
 for i in 1 2 3; do
   tls=(cert-file=/run/tls/west-server-consul-0.pem key-file=/run/tls/west-server-consul-0-key.pem trusted-ca-file=/run/tls/consul-agent-ca.pem client-cert-auth)
   on server-$i etcd --name "server-$i" --data-dir "/run/etcd-$i" \
@@ -51,9 +54,9 @@ for i in 1 2 3; do
     --listen-peer-urls "https://10.0.0.$i:2380" --initial-advertise-peer-urls "https://10.0.0.$i:2380" \
     --initial-cluster server-1=https://10.0.0.1:2380,server-2=https://10.0.0.2:2380,server-3=https://10.0.0.3:2380 \
     --pre-vote "${tls[@]/#/--}" "${tls[@]/#/--peer-}" >/run/etcd-$i.log 2>&1 &
-  isthmus server-$i agent --config-file server.hcl --data-dir /run/server-$i >/run/server-$i.log 2>&1 &
+  isthmus server-$i agent --config-file server.hcl --config-file /run/tls/encrypt.hcl --data-dir /run/server-$i >/run/server-$i.log 2>&1 &
 done
-for host in app-1 app-2; do isthmus $host agent --config-file client.hcl --data-dir /run/$host >/run/$host.log 2>&1 & done
+for host in app-1 app-2; do isthmus $host agent --config-file client.hcl --config-file /run/tls/encrypt.hcl --data-dir /run/$host >/run/$host.log 2>&1 & done
 for host in "${hosts[@]}"; do
   until on "$host" node "$program" members >/dev/null 2>&1; do sleep 0.2; done
 done

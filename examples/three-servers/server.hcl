@@ -1,7 +1,6 @@
 # The same on all three servers. Each has a member of etcd beside it.
 server     = true
 datacenter = "west"
-encrypt    = "bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4="
 
 store {
   etcd {

@@ -10,6 +10,7 @@ import { withAddresses } from './address-template.ts'
 import { checkPartitions, hasScriptChecks } from './definitions.ts'
 import { splitUnsupported, fileKey } from './split-unsupported.ts'
 import { environmentFragment } from './environment.ts'
+import { refuseExampleKey } from './example-key.ts'
 import { lineOfKey, parseConfigFile, readConfigPath, type ConfigFile } from './files.ts'
 import type { ConfigFormat } from '../../lib/text/document-format.ts'
 import { hostAddresses, readHostNetwork, type HostAddress, type HostNetwork } from '../../lib/net/host-network.ts'
@@ -61,6 +62,7 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
   if (!join) checkPartitions(settled, defaultPartition)
   judgeDataOf(join ? 'client' : 'server', file.dataDir)
   if (!join) judgeStoreOf(etcd ? 'etcd' : 'own', file.dataDir)
+  if (!etcd && !hasOwnData(file.dataDir)) refuseExampleKey(settled.encryptKey)
   const keyless = hasClusterKey(file.dataDir) ? undefined : lackingKey(settled)
   if (keyless !== undefined) throw new MeshError('invalid', keyless)
   const lacking = join && missingServers(join, file.dataDir)

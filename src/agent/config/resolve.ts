@@ -9,6 +9,7 @@ import { checkMeta, isAnyAddress } from '../../mesh/catalog/registration.ts'
 import { defaultNodePort } from '../../wire/cluster/node-link.ts'
 import { aclSettings } from './acl-settings.ts'
 import { checkDefinitions } from './definitions.ts'
+import { exampleKeyProblem } from './example-key.ts'
 import { advertisedAddress, type HostAddress } from '../../lib/net/host-network.ts'
 import { defaultReconnectTimeoutMs, joinKeys, type JoinKey } from './join-keys.ts'
 import { isClient, joinSettings, namedServers, refusePartitionOfServer, type JoinSettings, type ServerAddress } from './join-settings.ts'
@@ -89,9 +90,6 @@ export interface AgentConfig extends Omit<
 
 export type ResolvedConfig = Omit<AgentConfig, 'asSecure'>
 
-/** The `encrypt` key that the documentation and the examples show. */
-const exampleKey = 'bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4='
-
 export function resolveConfig(
   given: FileConfig,
   unserved: UnservedConfig,
@@ -125,9 +123,8 @@ export function resolveConfig(
   const datacenter = file.datacenter ?? 'dc1'
   const etcd = join ? undefined : etcdSettings(store.etcd, datacenter, warnings)
   const encryptKey = file.encrypt && !join ? Buffer.from(file.encrypt, 'base64') : undefined
-  if (encryptKey?.toString('base64') === exampleKey) {
-    warnings.push('encrypt is the example of the documentation: whoever reads that can join this cluster; make your own: isthmus keygen')
-  }
+  const keyProblem = exampleKeyProblem(encryptKey)
+  if (keyProblem !== undefined) warnings.push(keyProblem)
   const hosts = {
     http: splitAddresses(addresses.http ?? file.clientAddr),
     https: splitAddresses(addresses.https ?? file.clientAddr),

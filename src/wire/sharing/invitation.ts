@@ -12,9 +12,12 @@ import type { AccessReport } from './access-report.ts'
 /** POST InviteRequest -> InviteResult. */
 export const invitationsPath = '/v1/isthmus/invitations'
 
+/** How long an unused peering token is valid, and by default an invitation. */
+export const tokenTtlMs = 7 * 86_400_000
+
 export const InviteRequest = z.object({
   peerName: z.string(),
-  ttlMs: duration('TTL').default(7 * 86_400_000),
+  ttlMs: duration('TTL').default(tokenTtlMs),
   /** Confirms that whoever accepts the invitation inherits the access of this name. */
   renew: z.boolean().optional(),
   /** Like `renew`, and also ends the present peering and refuses its keys. That is the default after a copy was reported. */

@@ -94,9 +94,12 @@ t.test('templates give the addresses that Consul’s give', t => {
   t.end()
 })
 
-t.test('the key of the documentation is served, with a warning', t => {
+t.test('the key of earlier manuals is refused for a new cluster, and served with a warning for an existing one', t => {
   const encrypt = 'bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4='
-  t.match(settled({ encrypt, bind_addr: '127.0.0.1' }).warnings, [/^encrypt is the example of the documentation/])
+  t.throws(() => settled({ encrypt, bind_addr: '127.0.0.1' }), /^encrypt is the example of the documentation.*isthmus keygen/)
+  t.match(settled({ encrypt, bind_addr: '127.0.0.1', data_dir: t.testdir({ store: {} }) }).warnings, [
+    /^encrypt is the example of the documentation/,
+  ])
   t.same(settled({ encrypt: Buffer.alloc(32, 1).toString('base64'), bind_addr: '127.0.0.1' }).warnings, [])
   t.end()
 })

@@ -64,10 +64,6 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     this.agentTokens.sealAgain()
     await this.#adoptMode()
     if (this.mode !== 'off') await this.#keepFirstRecords()
-    const { openAddress, logger } = this.#options
-    if (openAddress !== undefined && !this.isBootstrapped) {
-      logger.warn({ address: openAddress }, 'other hosts can claim the first management token; create it now: isthmus acl bootstrap')
-    }
     await this.tokens.start()
     this.#subscription ??= this.#options.tables.subscribe(
       () => ['acl-token', 'acl-policy', 'acl-role', aclModeTopic],

@@ -10,6 +10,7 @@ import type { Logger } from '../../../lib/log.ts'
 import type { Registry } from '../../../lib/metrics.ts'
 import { buildName } from '../../../lib/version.ts'
 import type { PeeringHealth } from '../../../mesh/peering/peering-health.ts'
+import { tokenTtlMs } from '../../../wire/sharing/invitation.ts'
 import { sleepAware } from '../../lib/sleep-aware-clock.ts'
 import { KeyedMutex } from '../../../lib/keyed-mutex.ts'
 import type { Freshness } from '../../../mesh/peering/freshness.ts'
@@ -323,7 +324,7 @@ export class Peerings {
    * new id, with the members of `kept`.
    */
   async #acceptorFor(
-    { peerName: name, meta, expiresAtMs, inherit }: GenerateTokenRequest,
+    { peerName: name, meta, expiresAtMs = this.#options.clock.nowMs() + tokenTtlMs, inherit }: GenerateTokenRequest,
     secret: string,
     kept: Partial<StoredPeering> = {},
   ): Promise<Peering> {
@@ -624,7 +625,7 @@ export class Peerings {
     return this.#view.acknowledgedRoots(id)
   }
 
-  /** Returns when the peering's unused invitation expires, if it has one. */
+  /** Returns when the peering's unused token or invitation expires, if it has one. */
   async invitationExpiryMs(id: string): Promise<number | undefined> {
     const { secrets } = this.#needToken.has(id) ? {} : await this.#records.secrets(id)
     return secrets?.role === 'acceptor' && secrets.establishment ? secrets.expiresAtMs : undefined

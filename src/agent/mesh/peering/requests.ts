@@ -8,7 +8,7 @@ export interface GenerateTokenRequest {
   peerName: string
   meta?: Record<string, string>
   serverExternalAddresses?: string[]
-  /** When the token expires. Default: never. */
+  /** When the token expires. Default: in a week. */
   expiresAtMs?: number
   /** Confirms that whoever redeems the token inherits the access of the name. */
   inherit?: boolean | undefined

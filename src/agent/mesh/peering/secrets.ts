@@ -11,7 +11,7 @@ import { Locality } from '../../../mesh/catalog/node.ts'
 export const AcceptorSecrets = z.object({
   role: z.literal('acceptor'),
   establishment: z.string().optional(),
-  /** When the establishment secret expires. Only that of an invitation does. */
+  /** When the establishment secret expires. A plain token of an earlier release never does. */
   expiresAtMs: z.number().optional(),
   /** Whether the operator has confirmed that whoever redeems the token inherits the access of the name. */
   tokenInherits: z.boolean().optional(),

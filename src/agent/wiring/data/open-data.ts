@@ -24,6 +24,7 @@ import { Sessions } from '../../state/kv/sessions.ts'
 import { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Topics } from '../../state/catalog/tables/topics.ts'
 import { Transactions } from '../../state/kv/transactions.ts'
+import { refuseExampleKey } from '../../config/example-key.ts'
 import type { AgentConfig } from '../../config/load.ts'
 import { openLocalNode } from '../../nodes/local/local-node.ts'
 import { openClusterSecurity } from './cluster-security.ts'
@@ -181,10 +182,12 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
   }
 }
 
-async function openShared(openEngine: () => Promise<Store>, { namedServers, datacenter }: AgentConfig): Promise<Store> {
+async function openShared(openEngine: () => Promise<Store>, { namedServers, datacenter, encryptKey }: AgentConfig): Promise<Store> {
   const engine = await openEngine()
   try {
-    if (namedServers.length > 0 && !(await engine.get(keys.clusterKey()))) await refuseOtherDatacenter(namedServers, datacenter)
+    if (await engine.get(keys.clusterKey())) return engine
+    refuseExampleKey(encryptKey)
+    await refuseOtherDatacenter(namedServers, datacenter)
     return engine
   } catch (error) {
     await engine.close()

@@ -43,21 +43,17 @@ t.test('what stands for a secret that may not be seen is no secret', async t => 
   t.notOk(list.includes(reader.SecretID))
 })
 
-t.test('the first token is for this machine, or for who brings its secret', async t => {
+t.test('the first token is only for this machine', async t => {
   const agent = await start(t, { acl: {} })
-  const bootstrap = async (body?: unknown): Promise<Answer> => {
-    // As a proxy in front hands on what came from elsewhere.
-    const headers = { 'X-Forwarded-For': '192.0.2.1' }
-    const response = await fetch(`${agent.url}/v1/acl/bootstrap`, {
-      method: 'PUT',
-      headers,
-      ...(body !== undefined && { body: JSON.stringify(body) }),
-    })
+  const bootstrap = async (body: unknown, headers = {}): Promise<Answer> => {
+    const response = await fetch(`${agent.url}/v1/acl/bootstrap`, { method: 'PUT', headers, body: JSON.stringify(body) })
     return [response.status, await response.text()]
   }
-  t.match(await bootstrap(), [403, /^Permission denied: ACL bootstrap from another machine needs a BootstrapSecret/])
+  const withSecret = { BootstrapSecret: '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a' }
+  for (const body of [{}, withSecret])
+    t.match(await bootstrap(body, { 'X-Forwarded-For': '192.0.2.1' }), [403, /only on the host of a server/], 'a proxy forwards it')
   t.match(await bootstrap({ BootstrapSecret: 'x' }), [500, /^BootstrapSecret is not a UUID/])
-  t.equal((await bootstrap({ BootstrapSecret: '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a' }))[0], 200)
+  t.equal((await bootstrap(withSecret))[0], 200)
   t.match(await ask(agent, 'PUT', '/v1/acl/bootstrap', ''), [403, /no longer allowed/])
 })
 

@@ -1,5 +1,6 @@
 /** Two clusters in one process, peered over gRPC and TLS on loopback. */
 import t from 'tap'
+import { systemClock } from '../../../../src/lib/clock.ts'
 import { Cluster, peer, until } from './cluster.ts'
 import { holdTimers } from '../../../support/timers.ts'
 
@@ -202,4 +203,20 @@ void t.test('a dialer that was away for several rotations comes back by itself',
   await west.start()
   await until(() => west.state('east') === 'ACTIVE')
   await until(() => west.tables.trustBundle('east').value?.rootPems.length === 4)
+})
+
+void t.test('an unused token expires after a week', async t => {
+  const dayMs = 86_400_000
+  let aheadMs = 0
+  const east = await Cluster.start('east', { clock: { ...systemClock, nowMs: () => Date.now() + aheadMs } })
+  const west = await Cluster.start('west')
+  t.teardown(() => Promise.all([west.close(), east.close()]))
+  const redeemAfter = async (days: number) => {
+    aheadMs = -days * dayMs
+    const peeringToken = await east.peerings.generateToken({ peerName: 'west' })
+    aheadMs = 0
+    await west.peerings.establish({ peerName: 'east', peeringToken })
+  }
+  await t.rejects(redeemAfter(8), /invalid peering establishment secret/, 'a token of eight days is refused')
+  await t.resolves(redeemAfter(6), 'a token of six days is accepted')
 })

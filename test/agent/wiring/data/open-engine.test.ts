@@ -158,3 +158,14 @@ t.test('a wrong password ends the start; the right one needs permission for the 
     /give the user a role with read and write permission/,
   )
 })
+
+t.test('the key of earlier manuals creates no cluster in etcd, and an existing cluster accepts it', options, async t => {
+  const etcd = await startEtcd()
+  t.teardown(() => etcd.close())
+  const data_dir = t.testdir({})
+  const start = (more = {}) => startAgent(serverWith({ endpoints: etcd.endpoints }, { data_dir, ...more }), logged())
+  const example = { encrypt: Buffer.from('make your own by: isthmus keygen').toString('base64') }
+  await t.rejects(start(example), /^encrypt is the example of the documentation/)
+  await (await start()).close()
+  await t.resolves((await start(example)).close())
+})

@@ -11,7 +11,7 @@ import { ModeRequest, type DenialJson } from '../../../../../wire/api/acl.ts'
 import type { PartitionAccess } from '../../../../identity/acl/partition-access.ts'
 import { type Denied, mergedDenials, recordedDenials } from '../../../../mesh/members/recorded-denials.ts'
 import { badRequest } from '../../errors.ts'
-import { forwardingHeaders, isLocal } from '../../guard.ts'
+import { forwardingHeaders, isForwarded, isLocal } from '../../guard.ts'
 import { handlerDemands, needsNothing } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -32,8 +32,12 @@ function demandManager(call: Call, access: 'read' | 'write'): void {
   if (!resolved.authorizer.allows('acl', access)) throw refusalOf(resolved.accessorId, { resource: 'acl', access })
 }
 
-export function isFromHere(call: Pick<Call, 'origin' | 'header'>): boolean {
-  return isLocal(call.origin, Object.fromEntries(forwardingHeaders.map(name => [name, call.header(name)])))
+/** An agent may listen only on a network address. Clients on its machine then connect from that address. */
+export function isFromHere(call: Call): boolean {
+  const { origin, agent } = call
+  const headers = Object.fromEntries(forwardingHeaders.map(name => [name, call.header(name)]))
+  const isOwnAddress = origin.kind === 'tcp' && agent.config.listeners.some(({ host }) => host === origin.address)
+  return isOwnAddress ? !isForwarded(headers) : isLocal(origin, headers)
 }
 
 async function readMode(call: ServerCall) {

@@ -20,20 +20,20 @@ import { aclTokenRoutes } from './acl-tokens.ts'
 const Question = z.object({ resource: z.string().default(''), access: z.string().default(''), segment: z.string().optional() })
 const maxQuestions = 64
 
-/** Creates the first management token. The client must be on this machine, or supply the secret of the new token. */
+/** Creates the first management token. Only a client on this machine may, or the first host to ask would own the cluster. */
 async function bootstrap(call: ServerCall) {
   // The first bootstrap requires that ACLs are enabled. Once there is a management token, the reset file allows another bootstrap in every
   // mode, even while ACLs are off.
   const { acl } = call.agent
   if (!acl.isBootstrapped) demandAclsEnabled(call)
-  const { bootstrapSecret } =
-    call.body.length === 0 ? { bootstrapSecret: '' } : decodeBody(call.body, BootstrapRequest, { prefix: 'Request decoding failed' })
-  if (bootstrapSecret === '' && !isFromHere(call)) {
+  if (!isFromHere(call)) {
     throw new MeshError(
       'permission-denied',
-      'Permission denied: ACL bootstrap from another machine needs a BootstrapSecret, the UUID that becomes the secret of the new token: write it to a file and run "acl bootstrap FILE", or use a loopback address of the agent',
+      'Permission denied: ACLs can be bootstrapped only on the host of a server; run "isthmus acl bootstrap" there',
     )
   }
+  const { bootstrapSecret } =
+    call.body.length === 0 ? { bootstrapSecret: '' } : decodeBody(call.body, BootstrapRequest, { prefix: 'Request decoding failed' })
   const token = await acl.bootstrap(bootstrapSecret)
   return json({ ID: token.secretId, ...encode(AclToken, token) })
 }
@@ -97,7 +97,7 @@ export const aclRoutes: Route[] = [
   route('PUT', '/v1/acl/bootstrap', {
     body: BootstrapRequest,
     needs: needsNothing('there is no token before the first one'),
-    what: 'creates the first management token, once',
+    what: 'creates the first management token, once, for a client on the host of a server',
     handler: bootstrap,
   }),
   ...aclModeRoutes,

@@ -240,10 +240,17 @@ t.test('the guarantees of docs/security.md', async t => {
     const { open, share, status, cluster } = await scene.deploy(t, column, 'tcp')
     // The limit also counts a connection that was open before.
     await (await open('web')).get('/')
-    const { headers } = await share({ Limits: { MaxConcurrentRequests: 1 } })
-    if (column !== 'Envoy') return yesIf(await until('web is limited', async () => (await status('web')) === 0))
+    const limited = { Limits: { MaxConcurrentRequests: 1 } }
+    if (column !== 'Envoy') {
+      await share(limited)
+      return yesIf(await until('web is limited', async () => (await status('web')) === 0))
+    }
+    await t.rejects(share(limited), /nothing was changed.* is an Envoy/)
+    await share({ Action: 'allow' }, { Name: 'cron' })
+    // This write also ends the access of cron, so it is accepted.
+    await share(limited)
     await until('check reports it', async () => /is not enforced: .* is an Envoy/.test((await cluster.cli('check')).stdout))
-    return /an Envoy/.test(JSON.stringify(headers)) && (await status('web')) === 200 ? 'No' : 'unreported'
+    return (await status('web')) === 200 ? 'No' : 'unreported'
   })
 
   await guarantee('A caller cannot forge `x-forwarded-client-cert` or `x-isthmus-partner`', async (t, column) => {

@@ -67,8 +67,11 @@ t.test('routes with Envoys', { skip }, async t => {
       await reach(200, '/v1', loggedIn)
       t.equal(await status('/v1'), 403, 'with the advised intention, the Envoy checks the token')
 
-      await intend('alias', { ...all, Limits: { RequestsPerSecond: 100 } })
+      const limited = { ...all, Limits: { RequestsPerSecond: 100 } }
+      await intend('alias', all)
       await intend('shop', all)
+      t.match((await intend('alias', limited)).text, /nothing was changed.*quota.*Envoy/, 'a new quota that the route would lose')
+      t.equal((await intend('alias', { ...limited, Action: undefined, ...onlyV1 })).status, 200, 'it is accepted with fewer paths')
       await reach(200, '/v1')
       t.match(await west.cli('check'), { code: 1, stdout: /quota for web@\S+ at alias is not enforced/ }, 'a lost quota fails check')
       await west.api('DELETE', `/v1/config/${kind}/alias`)

@@ -99,6 +99,42 @@ t.test('a real Envoy decides as our sidecar does', { skip }, async t => {
     t.ok(answers.filter(({ theirs }) => theirs === status).length > size.cases / 10, `${status} in more than a tenth`)
 })
 
+t.test('a real Envoy denies a request that replaces a limited path or method', { skip }, async t => {
+  const identities = await Identities.make()
+  const limits = [{ PathPrefix: '/inbox' }, { Methods: ['GET'] }, { Header: [{ Name: 'Host', Present: true }] }]
+  const sets = limits.map(HTTP => [
+    written({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Permissions: [{ Action: 'allow', HTTP }] }] }),
+  ])
+  const own = new OwnJudge(identities, sets)
+  const envoy = await EnvoyJudge.start(envoyBin!, identities, filtersOf(own, sets.length))
+  t.teardown(() => envoy.stop())
+  /** `denied` names the limits under which the request is denied. `line` has the method, the end of the target, and headers. */
+  const cases: [denied: string, line: string][] = [
+    ['', 'GET ?a=_method&my_method=DELETE&_method='],
+    ['', 'GET ?a Destination:/admin'],
+    ['', 'GET ?a X-Forwarded-Prefix:/app'],
+    ['paths', 'GET ?a X-Original-URL:/admin'],
+    ['paths', 'GET ?a X_Rewrite.URL:/admin'],
+    ['paths', 'GET ?a SCRIPT_NAME:/inbox/'],
+    ['paths methods', 'MOVE ?a Destination:/admin'],
+    ['paths methods', 'GET ?_method=COPY Destination:/admin'],
+    ['paths methods', 'GET ?a X-Amz-Copy-Source:admin/key'],
+    ['methods', 'GET ?a X-HTTP-Method-Override:DELETE'],
+    ['methods', 'GET ?a=b;%5Fmethod=DELETE'],
+    ['methods', 'GET ?+.method[]=DELETE'],
+  ]
+  for (const [denied, line] of cases)
+    for (const path of ['/inbox/a', '/inbox/%61']) {
+      const [method, query, ...fields] = line.split(' ') as [string, string, ...string[]]
+      const headers = fields.map(each => each.split(':') as [string, string])
+      const question = { default: 'deny', tls: 'web', token: 'none', method, target: path + query, headers } as const
+      const statuses = await Promise.all(sets.map((_, set) => envoy.ask({ ...question, set })))
+      // An escape could hide the prefix.
+      const parts = path.includes('%') && line.includes('Prefix') ? 'paths' : denied
+      t.same(statuses, [parts.includes('paths') ? 403 : 200, parts.includes('methods') ? 403 : 200, 200], `${path}: ${line}`)
+    }
+})
+
 for (const [partition, other] of [
   [undefined, 'team'],
   ['team', 'default'],

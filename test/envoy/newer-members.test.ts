@@ -101,12 +101,25 @@ for (const [name, program] of Object.entries({ isthmus: cliPath, Envoy: undefine
   })
 }
 
-t.test('an Envoy enforces RateLimits; a quota that it cannot enforce is reported', { skip }, async t => {
+t.test('an Envoy enforces RateLimits; a new quota that it cannot enforce is refused, unless the write ends access', { skip }, async t => {
   const { cluster, write, ask } = await startPair(t, undefined)
   await write({ Kind: 'service-defaults', Name: 'api', Protocol: 'http', RateLimits: { InstanceLevel: { RequestsPerSecond: 0.01 } } })
   await until('limited', async () => (await ask('/')) === '429')
   t.notMatch((await cluster.cli('top')).stdout, /not enforced/)
-  t.match((await cluster.cli('share', 'api', '--with', 'web@east', '--concurrency', '5')).stderr, /no limit on concurrency/)
+  const refused = { code: 1, stderr: /nothing was changed.*quota in service-intentions\/api.* is an Envoy/ }
+  t.match(await cluster.cli('share', 'api', '--with', 'web@east', '--concurrency', '5'), refused)
+  t.match(await cluster.cli('share', 'api', '--with', 'web@east', '--rate', '5/s'), { code: 0 }, 'a rate is accepted')
+  t.match(await cluster.cli('peering', 'limit', '--name', 'east', '--concurrency', '5'), { code: 1, stderr: /quota in mesh\/mesh/ })
+  const limited = (MaxConcurrentRequests: number) => ({
+    Kind: 'service-intentions',
+    Name: 'api',
+    Sources: [
+      { Name: 'web', Peer: 'east', Action: 'allow', Limits: { MaxConcurrentRequests } },
+      { Name: 'cron', Action: 'deny' },
+    ],
+  })
+  await t.resolves(write(limited(5)), 'a write that also denies cron is accepted')
+  await t.resolves(write(limited(4)), 'a stored quota can be changed')
   await until('top reports it', async () =>
     /not enforced: an instance of api-sidecar-proxy is an Envoy/.test((await cluster.cli('top')).stdout),
   )

@@ -1,4 +1,4 @@
-// Decides calls as Envoy does at a filter chain with TLS: by its roots, its x-forwarded-client-cert and its RBAC. It runs no Lua, so paths must be plain.
+// Decides calls as Envoy does at a filter chain with TLS: by its roots, its x-forwarded-client-cert and its RBAC. It runs no Lua, so paths must be plain, and no header may replace them.
 import { RE2JS } from 're2js'
 
 export interface Request {
@@ -40,7 +40,8 @@ function isText({ exact, prefix, suffix, contains, safe_regex }: any, text: unkn
   return compiled.get(safe_regex.regex)!.matches(text)
 }
 
-function isValue({ string_match, present_match, list_match }: any, value: unknown): boolean {
+function isValue({ string_match, present_match, list_match, bool_match }: any, value: unknown): boolean {
+  if (bool_match !== undefined) return value === bool_match
   if (list_match) return Array.isArray(value) && value.some(each => isValue(list_match.one_of, each))
   return present_match ? value !== undefined : isText(string_match, value)
 }
@@ -107,7 +108,8 @@ function allowsRequest(manager: any, request: Request, uri: string, named: strin
     [each.payload_in_metadata, request.claims],
     [each.header_in_metadata, { alg: 'ES256' }],
   ])
-  const call = { ...request, uri, headers: { ...request.headers, 'x-forwarded-client-cert': naming }, metadata: Object.fromEntries(noted) }
+  const metadata = { ...Object.fromEntries(noted), methods: false, paths: false }
+  const call = { ...request, uri, headers: { ...request.headers, 'x-forwarded-client-cert': naming }, metadata }
   const route = manager.route_config.virtual_hosts[0].routes.find(
     ({ match }: any) => isText(match, request.path) && (match.headers ?? []).every((header: object) => holds({ header }, call)),
   )

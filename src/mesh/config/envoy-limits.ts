@@ -6,9 +6,6 @@ export const envoyQuotaNote =
 export const envoyHostsNote =
   'Hosts are not enforced for an app whose sidecar is an Envoy: it serves no DNS, so the app resolves them outside the mesh'
 
-export const envoyOverridesNote =
-  'an Envoy authorizes only the path and method that were sent, so a caller can leave those limits with a header that the app obeys, such as Destination'
-
 export const envoyRevocationNote =
   "an Envoy closes in-flight HTTP requests only at its drain time, ten minutes by default. For a tcp service, it closes every caller's connections at once."
 

@@ -3,6 +3,7 @@
  * a cluster.
  */
 import { compareText } from '../../lib/collections/order.ts'
+import { limitedBy } from '../authorization/permission.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { allowedNames } from './allowed-names.ts'
@@ -14,9 +15,10 @@ import { alpnOf, httpManager, rbacFilter, scriptFilter, scriptOfRoute, tcpProxy,
 import { extension, regex, seconds, typed, type Json } from './forms.ts'
 import type { Guards } from './escape-hatches.ts'
 import { hostFilter } from './host-script.ts'
+import { notingOverrides } from './override-script.ts'
 import { pathScript, plainPath } from './path-forms.ts'
 import { instanceLimitOf, RateLimits } from './rate-limits.ts'
-import { rbacRules, type Judged } from './rbac.ts'
+import { callerGroups, rbacRules, type Judged } from './rbac.ts'
 import { anyPath, closingLogins, routeTable, withTimeout } from './routes.ts'
 import { addCallerRoots, serverTls } from './tls.ts'
 import { notingTokens, tokenProviders } from './tokens.ts'
@@ -141,7 +143,18 @@ export class Callers {
   }
 
   #script(): string {
-    return this.#hasPeers ? removingForgedCallers(pathScript, this.#plan.self) : pathScript
+    const script = this.#limitsRequests ? notingOverrides(pathScript) : pathScript
+    return this.#hasPeers ? removingForgedCallers(script, this.#plan.self) : script
+  }
+
+  /** True if some caller's permissions limit paths or methods. Only then does every request need a script. */
+  get #limitsRequests(): boolean {
+    const { authorizer, calledNames } = this.#plan
+    const sources = [
+      ...callerGroups(authorizer.callerRules()).map(each => each.source),
+      ...[...calledNames.values()].flatMap(each => each.sources),
+    ]
+    return sources.some(each => limitedBy(each?.permissions))
   }
 
   #naming(): Json {
@@ -176,7 +189,10 @@ export class Callers {
       route,
       request_headers_to_remove: [...(self.hidesClientCert ? [callerHeader] : []), ...(self.isOnlyHost ? forwardedHostHeaders : [])],
     }
-    const plain = { ...common, typed_per_filter_config: rules('plain') }
+    const plain = {
+      ...common,
+      typed_per_filter_config: { ...(this.#limitsRequests && scriptOfRoute(notingOverrides())), ...rules('plain') },
+    }
     const unusual = { ...common, match: anyPath, typed_per_filter_config: { ...scriptOfRoute(this.#script()), ...rules('unusual') } }
     const logins = closingLogins(self.protocol, unusual).slice(0, -1)
     const matches = this.#hasPeers ? truthfulHeaders(self).map(each => ({ ...regex(plainPath), headers: [each] })) : [regex(plainPath)]

@@ -1,10 +1,12 @@
-/** Translates an intention source's conditions on a request into one Envoy RBAC permission. It must decide like permission.ts. */
+/** Translates an intention source's conditions on a request into one Envoy RBAC permission. It decides like permission.ts, or is stricter. */
+import { limitedBy } from '../authorization/permission.ts'
 import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
 import { compileHeader, compileRegex, never } from '../match/header-match.ts'
 import { derivedForms, differsDecoded, formsOf, withAndWithoutSlash, withFinalSlash, type PathForm } from '../match/path.ts'
 import type { Intentions } from '../snapshot/snapshot.ts'
 import { regex, type Json } from './forms.ts'
 import { headerMatcher, methodMatcher, valuePattern } from './matchers.ts'
+import { overrideMetadata } from './override-script.ts'
 import { pathMetadata } from './path-forms.ts'
 import { tokenMetadata } from './tokens.ts'
 
@@ -50,7 +52,12 @@ export function requestRule(
   if (audit === true) return true
   const proven = jwt === undefined || hasToken(jwt)
   if (permissions.length === 0) return all(proven, action === 'allow')
-  const common = all(proven, ...readableHeaders(permissions), ...(joinsHeaders ? noHiddenValues(permissions) : []))
+  const common = all(
+    proven,
+    ...noOverrides(permissions),
+    ...readableHeaders(permissions),
+    ...(joinsHeaders ? noHiddenValues(permissions) : []),
+  )
   // Require the script's metadata. Without it, a deny rule would match no path.
   const wasRead = isPlain || metadata(pathMetadata, ['skip_decoded'], { present_match: true })
   const forms = formsToCheck(permissions, isPlain)
@@ -116,6 +123,14 @@ function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; m
     matchesLeniently: matching(any(withSlash, ...spellings.map(each => at({ ...each, ignore_case: true })))),
     isBroken: isBadRegex || headers.length < header.length,
   }
+}
+
+/** These conditions also fail if the script has not run. */
+function noOverrides(permissions: readonly Permission[]): Condition[] {
+  const limited = limitedBy(permissions)
+  return (['methods', 'paths'] as const)
+    .filter(part => limited?.[part])
+    .map(part => metadata(overrideMetadata, [part], { bool_match: false }))
 }
 
 /** Envoy's regexes never match a header value that is invalid UTF-8, so such a value would evade a deny rule. These conditions refuse it. */

@@ -25,7 +25,7 @@ interface Override {
   value: string
 }
 
-const effects = new Map<string, Effect>([
+export const overrideEffects: ReadonlyMap<string, Effect> = new Map<string, Effect>([
   ['x-http-method-override', 'method'],
   ['x-http-method', 'method'],
   ['x-method-override', 'method'],
@@ -38,7 +38,7 @@ const effects = new Map<string, Effect>([
   ['destination', 'destination'],
   ['x-amz-copy-source', 'source'],
 ])
-const overrideName = new RegExp(`^(?:${[...effects.keys()].join('|').replaceAll('-', '[-_.]')})$`)
+const overrideName = new RegExp(`^(?:${[...overrideEffects.keys()].join('|').replaceAll('-', '[-_.]')})$`)
 const none: readonly Reading[] = []
 
 /** Matches the start of an absolute URL only if all parsers end its authority at the same place. */
@@ -74,12 +74,12 @@ export function otherReadings(request: HttpFacts, limited: Limited): readonly Re
 
 /** True for a header with which a request for one path could reach another. */
 export function namesOtherPath(name: string): boolean {
-  return (effects.get(usualName(name)) ?? 'method') !== 'method'
+  return (overrideEffects.get(usualName(name)) ?? 'method') !== 'method'
 }
 
 /** The same headers for a proxy that removes them by name, with hyphens and with underscores. */
 export function otherPathHeaders(): string[] {
-  return [...new Set([...effects.keys()].filter(namesOtherPath).flatMap(name => [name, name.replaceAll('-', '_')]))]
+  return [...new Set([...overrideEffects.keys()].filter(namesOtherPath).flatMap(name => [name, name.replaceAll('-', '_')]))]
 }
 
 /** CGI and its successors give `X_Original_URL` and `X-Original-URL` the same name, and PHP also `X.Original.URL`. */
@@ -92,7 +92,7 @@ function overridesOf({ headers, path, target = path }: HttpFacts): Override[] {
   for (let i = 0; i < headers.length; i += 2) {
     if (!overrideName.test(headers[i]!) || !headers[i + 1]) continue
     const name = usualName(headers[i]!)
-    found.push({ name, effect: effects.get(name)!, value: headers[i + 1]! })
+    found.push({ name, effect: overrideEffects.get(name)!, value: headers[i + 1]! })
   }
   if (target.length === path.length || !/method|%/.test(target)) return found
   for (const [name, value] of new URLSearchParams(target.slice(path.length).replaceAll(';', '&')))

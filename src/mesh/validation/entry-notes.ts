@@ -8,7 +8,7 @@ import { isHttpLike } from '../config/protocol.ts'
 import type { ConfigEntry, Mesh, ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
 import type { HttpRoute } from '../config/gateway-entry.ts'
 import { envoyKeyNote, notForEnvoys, onlyForEnvoys } from '../catalog/envoy-keys.ts'
-import { customLogNote, envoyHostsNote, envoyOverridesNote, envoyQuotaNote, hasCustomLog } from '../config/envoy-limits.ts'
+import { customLogNote, envoyHostsNote, envoyQuotaNote, hasCustomLog } from '../config/envoy-limits.ts'
 import { providerNotes } from '../config/jwt-provider.ts'
 import { meshTlsNotes } from '../config/mesh-tls.ts'
 import { metricsKeys } from '../config/metrics-settings.ts'
@@ -21,7 +21,6 @@ import { formatNotes } from '../telemetry/log-format.ts'
 import { isTracingKey, tracingNotes } from '../config/tracing-settings.ts'
 import { headerNotes } from './header-notes.ts'
 import { memberKey, membersOfGroup } from '../config/sameness-group.ts'
-import { limitedBy } from '../authorization/permission.ts'
 
 /** Limited, because all warnings for an entry are sent in one HTTP header. */
 const maxNameNotes = 5
@@ -34,13 +33,7 @@ export function entryNotes(entry: ConfigEntry, { mayHaveEnvoys }: { mayHaveEnvoy
     ...boundaryNotes(entry),
     ...headerNotes(entry).slice(0, maxNameNotes),
     ...(mayHaveEnvoys === false ? [] : envoyNotes(entry)),
-    ...(mayHaveEnvoys ? overrideNotes(entry) : []),
   ]
-}
-
-/** Most intentions with permissions limit paths, so this warning is only for a cluster that may have Envoys. */
-export function overrideNotes(entry: ConfigEntry): string[] {
-  return entry.kind === 'service-intentions' && entry.sources.some(each => limitedBy(each.permissions)) ? [envoyOverridesNote] : []
 }
 
 /** Warns where a restriction covers less than the entry's author may expect. */

@@ -17,7 +17,7 @@ t.test('settings that change nothing are named with what is so instead', t => {
     ],
     [
       { Kind: 'service-intentions', Name: 'a', Sources: [{ Name: 'b', Permissions: [{ Action: 'allow', HTTP: { PathPrefix: '/c' } }] }] },
-      [/^an Envoy authorizes only the path and method that were sent/],
+      [],
     ],
     [{ Kind: 'jwt-provider', Name: 'a', JSONWebKeySet: { Local: { JWKS: 'e30=' } } }, []],
     [

@@ -69,7 +69,7 @@ function* newRisks(entries: readonly ConfigEntry[], before: SharingView, after: 
   }
 }
 
-function usedRoutes(access: NameAccess, view: SharingView): RouteAccess[] {
+export function usedRoutes(access: NameAccess, view: SharingView): RouteAccess[] {
   return indirectRoutes(access, view).filter(each => each.isOpen && isReachable(access, each.target, view))
 }
 

@@ -1,18 +1,16 @@
 /** Reports settings that some connected proxies cannot apply, because they are Envoys or have not been upgraded. */
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { allowedOrigins, registeredUrl } from '../../../mesh/catalog/managed-service.ts'
-import { customLogNote, envoyOverridesNote, hasCustomLog } from '../../../mesh/config/envoy-limits.ts'
-import { limitOfPeer, type Quota } from '../../../mesh/config/quotas.ts'
+import { customLogNote, hasCustomLog } from '../../../mesh/config/envoy-limits.ts'
 import { hostSource, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { importedHosts } from '../../../mesh/authorization/imports.ts'
-import { limitedBy } from '../../../mesh/authorization/permission.ts'
 import { isHttpLike } from '../../../mesh/config/protocol.ts'
 import { consumersIn } from '../../../mesh/routing/exported.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
 import { proxyKey } from '../../../wire/proxies/traffic-report.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
-import { entriesTo } from '../../state/catalog/entries/intention-entries.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { servicesOf, skippedQuotas } from '../../mesh/sharing/envoy-quotas.ts'
 import { isOpenToPartners, localPartnerProblem } from '../../mesh/sharing/local-partners.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { type ServingProxy, forgedPartnerNote } from './forged-partner.ts'
@@ -60,7 +58,6 @@ const rules: Rule[] = [
     const host = kind === 'connect-proxy' && firstHost(tables)?.host
     return host && `it serves no DNS, so imported hosts such as ${host} are not enforced, and its app resolves them outside the mesh`
   }),
-  { affects: runsEnvoy, find: skippedOverrides },
   { affects: lacksHostSource, find: closedSidecar },
   { affects: runsEnvoy, find: unservedApp },
   { affects: runsEnvoy, find: forgedPartner },
@@ -131,18 +128,6 @@ function forgedPartner(proxy: NodeService, tables: Tables, by: Authorizer, servi
   return note && { kind: 'not-enforced', ...note }
 }
 
-function skippedOverrides(proxy: NodeService, tables: Tables, by: Authorizer): Found | undefined {
-  const service = servicesOf(proxy, tables).find(
-    each =>
-      by.allows('intention', 'read', each) &&
-      isHttpLike(tables.protocol(each).value) &&
-      entriesTo(tables, each).value.some(entry => entry.sources.some(source => limitedBy(source.permissions))),
-  )
-  if (service === undefined) return undefined
-  const advice = 'If the app obeys such headers, use a proxy of isthmus.'
-  return { kind: 'not-enforced', text: `The intentions of ${service} limit paths or methods, but ${envoyOverridesNote}.`, advice }
-}
-
 function sourceAddressIn(tables: Tables, sidecar: NodeService): string | undefined {
   const defaults = tables.configEntry('service-defaults', sidecar.proxy.destinationServiceName ?? '').value
   return sidecarSourceAddress(sidecar, defaults?.meta?.[sourceAddressMeta])
@@ -158,36 +143,8 @@ function closedSidecar(sidecar: NodeService, tables: Tables): Found | undefined 
   }
 }
 
-function servicesOf({ service, proxy }: NodeService, tables: Tables): string[] {
-  if (proxy.destinationServiceName) return [proxy.destinationServiceName]
-  return tables.configEntry('terminating-gateway', service).value?.services?.map(each => each.name) ?? []
-}
-
 function skippedQuota(proxy: NodeService, tables: Tables): Found | undefined {
-  const where = entryWithQuota(proxy, tables)
+  const [quota] = skippedQuotas(proxy, tables)
   const text = `an instance of ${proxy.service} is an Envoy, which ignores these limits`
-  return where === undefined ? undefined : problemOf(where, { text, advice: 'replace it with a proxy of isthmus' })
-}
-
-/** Returns the name of the first config entry with a rate or connection limit that this Envoy cannot enforce. */
-function entryWithQuota(instance: NodeService, tables: Tables): string | undefined {
-  const { peerLimits } = tables.configEntry('mesh', 'mesh').value ?? {}
-  if (instance.kind === 'mesh-gateway')
-    return peerLimits?.some(each => each.maxConnections || each.bytesPerSecond) ? 'mesh/mesh' : undefined
-  const config = { ...tables.configEntry('proxy-defaults', 'global').value?.config, ...instance.proxy.config }
-  for (const service of servicesOf(instance, tables)) {
-    const hasRequests = isHttpLike(tables.protocol(service).value)
-    // Envoy's rate limits for callers, peers and routes are in the route table, which a custom public listener does not use.
-    const hasRates = hasRequests && !config['envoy_public_listener_json']
-    const isSkipped = (quota: Quota | undefined) => quota?.maxConcurrentRequests || (quota?.requestsPerSecond && !hasRates)
-    const limited = entriesTo(tables, service).value.find(entry =>
-      entry.sources.some(each => each.action !== 'deny' && isSkipped(each.limits)),
-    )
-    if (limited) return `service-intentions/${limited.name}`
-    const peers = consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service)
-    if (peers.some(peer => isSkipped(limitOfPeer(peerLimits, peer)))) return 'mesh/mesh'
-    const { routes, requestsPerSecond } = tables.configEntry('service-defaults', service).value?.rateLimits?.instanceLevel ?? {}
-    if ((routes?.length && !hasRates) || (requestsPerSecond && !hasRequests)) return `service-defaults/${service}`
-  }
-  return undefined
+  return quota && problemOf(quota.entry, { text, advice: 'replace it with a proxy of isthmus' })
 }

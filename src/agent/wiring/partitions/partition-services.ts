@@ -28,6 +28,8 @@ import { RestrictionReview } from '../../mesh/traffic/open-restrictions.ts'
 import { PeeringRecords } from '../../mesh/peering/records.ts'
 import { RevocationReview } from '../../operations/access/revocation-review.ts'
 import { reviewOpenedAccess } from '../../mesh/sharing/route-review.ts'
+import { reviewNewQuotas } from '../../mesh/sharing/quota-review.ts'
+import type { ConcernedProxies } from '../../../wire/cluster/server-link.ts'
 import { opensAccess } from '../../mesh/sharing/opens-access.ts'
 import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import { ShareExpiry } from '../../mesh/sharing/share-expiry.ts'
@@ -125,13 +127,11 @@ export function partitionServices(config: AgentConfig, options: PartitionService
     const parts = { tables, traffic, openRestrictions, servers: sources.servers, ...(sources.others && { others: sources.others }) }
     review.parts = parts
     revocationReview.parts = parts
-    configEntries.reviewAccess = (written, deleted) =>
-      reviewOpenedAccess(
-        written,
-        { tables, datacenter, isTemporary: dataPlace(config) === undefined },
-        async concerned => (await proxyStreams(parts, concerned)).streams,
-        deleted,
-      )
+    const streams = async (concerned: ConcernedProxies) => (await proxyStreams(parts, concerned)).streams
+    configEntries.reviewAccess = async (written, deleted) => {
+      await reviewOpenedAccess(written, { tables, datacenter, isTemporary: dataPlace(config) === undefined }, streams, deleted)
+      await reviewNewQuotas(written, { tables, datacenter, defaultAction: acl.defaultIntention().value }, streams, deleted)
+    }
     return traffic
   }
   return { snapshots, names, catalogDuties, peeringDuties, openTraffic }

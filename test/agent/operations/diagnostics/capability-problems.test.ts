@@ -36,13 +36,3 @@ t.test('an Envoy is named for an https app, and for a port that refuses web page
   t.match(problems(envoy), 'foreign web pages')
   t.equal(problems(ownCapabilities), '')
 })
-
-t.test('a proxy that authorizes only the path as sent is named', async t => {
-  await world.meshService('api')
-  await world.entry({ kind: 'service-defaults', name: 'api', protocol: 'http' })
-  t.notMatch(problems(envoy), 'Destination', 'not without limits')
-  const permissions = [{ action: 'allow', http: { pathPrefix: '/inbox' } }]
-  await world.entry({ kind: 'service-intentions', name: 'api', sources: [{ name: 'web', permissions }] })
-  t.match(problems(envoy), /limit paths or methods, but an Envoy .* Destination/)
-  t.equal(problems(ownCapabilities), '')
-})

@@ -3,7 +3,7 @@ import type { AdviceText } from '../../../../../lib/text/advice.ts'
 import { namePortAdvice } from '../../../../../mesh/catalog/kubernetes.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../../../../../mesh/config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from '../../../../../mesh/validation/config-entry-check.ts'
-import { datacenterNotes, defaultGroupNotes, entryNotes, overrideNotes, sharedCaNotes } from '../../../../../mesh/validation/entry-notes.ts'
+import { datacenterNotes, defaultGroupNotes, entryNotes, sharedCaNotes } from '../../../../../mesh/validation/entry-notes.ts'
 import { keepRestrictions, renewalNotes, restrictionNotes } from '../../../../../mesh/validation/restrictions.ts'
 import { resolverTimeoutNotes } from '../../../../../mesh/validation/timeout-notes.ts'
 import { unknownPeerNotes } from '../../../../../mesh/validation/unknown-peer-notes.ts'
@@ -61,7 +61,6 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
     ...(isInBatch ? [] : relatedNotes(entry, source)),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
     ...hostSourceNotes(entry, source),
-    ...(source.reports?.hasEnvoys ? overrideNotes(entry) : []),
     ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name)), datacenter),
     ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
     ...(isInBatch && entry.kind !== 'sameness-group' ? [] : routingNotes(normal, source)),

@@ -17,6 +17,7 @@ t.test('routes with Envoys', { skip }, async t => {
   const [scene, east] = await Promise.all([startGuestScene([], {}, { agent: { grpc: grpcPort } }), ClusterProcess.start('east')])
   t.teardown(() => Promise.all([scene.stop(), east.stop()]))
   const { west, must } = scene
+  const outer = t
   const app = createServer((_request, response) => response.end('shop'))
   await once(app.listen(0, '127.0.0.1').unref(), 'listening')
   const register = (service: object) =>
@@ -81,7 +82,7 @@ t.test('routes with Envoys', { skip }, async t => {
   await t.test('an Envoy gateway leaves the terms to the target, for the path before its rewrite', async t => {
     await scene.gateway.stop()
     await register({ Name: 'gw', Kind: 'mesh-gateway', Address: '127.0.0.1', Port: gatewayPort })
-    const gateway = await startEnvoy(t, { cluster: west, grpcPort }, 'gw')
+    const gateway = await startEnvoy(outer, { cluster: west, grpcPort }, 'gw')
     const Permissions = [{ Action: 'allow', HTTP: { PathPrefix: '/v1/admin' }, JWT: requiresLogin }, ...onlyV1.Permissions]
     await intend('alias', { Permissions })
     const Routes = ['/v1', '/v2'].map(PathPrefix => ({
@@ -96,5 +97,22 @@ t.test('routes with Envoys', { skip }, async t => {
     await intend('alias', { ...all, Limits: { RequestsPerSecond: 0.001, RequestsMaxBurst: 1 } })
     await reach(429, '/v1/x')
     t.equal(await gateway.count('update_rejected'), 0, 'Envoy has accepted every update')
+  })
+
+  await t.test('between two Envoys, a rewriting route opens no path outside the share', async t => {
+    await intend('alias', all)
+    await intend('shop', all)
+    const Routes = ['/v1', '/v2'].map(PathPrefix => ({
+      Match: { HTTP: { PathPrefix } },
+      Destination: { Service: 'shop', PrefixRewrite: `/new${PathPrefix}` },
+    }))
+    t.equal((await write('service-router', 'alias', { Routes })).status, 200, 'the route is accepted')
+    await until('shop answers', async () => (await (await fetch(`http://127.0.0.1:${aliasPort}/v2/x`)).text()) === 'shop')
+    t.equal((await intend('alias', onlyV1)).status, 200, 'a stricter term is never refused')
+    await reach(403, '/v2/x')
+    t.equal(await status('/v2/x', { 'x-isthmus-called': 'alias quota /v1' }), 403, 'a forged header changes nothing')
+    t.match(await west.cli('check'), { code: 1, stdout: /the calls that go there are refused/ }, 'check names the cause')
+    await write('service-router', 'alias', { Routes: Routes.slice(0, 1) })
+    await t.resolves(reach(200, '/v1/x'), 'a route that only shared requests take is served')
   })
 })

@@ -3,13 +3,14 @@ import type { Term } from '../authorization/called-name.ts'
 import { keepsJwt } from '../authorization/stricter-jwt.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import { isWithinQuota } from '../config/quotas.ts'
+import { isSameName } from '../names/service-name.ts'
 import type { NameAccess, RouteAccess } from './partner-access.ts'
 import { keepsPaths } from './route-samples.ts'
 
 /** Shares that were made one after the other, for the same duration, count as ending together. */
 export const sameEndMs = 3_600_000
 
-export function termsOnlyAtName({ routes }: NameAccess, route: RouteAccess): Term[] {
+export function termsOnlyAtName({ routes, unshared }: NameAccess, route: RouteAccess): Term[] {
   const { atTarget, rules } = route
   const atName = rules.find(each => each !== atTarget)
   if (!atName || !atTarget || atTarget.requests === 'none') return []
@@ -18,7 +19,7 @@ export function termsOnlyAtName({ routes }: NameAccess, route: RouteAccess): Ter
   const editsRequests = routes.some(each => each.editsRequests)
   const isKept: Record<Term, boolean> = {
     end: expiryMsOf(there) <= expiryMsOf(called) + sameEndMs,
-    paths: keepsPaths(route, atName, atTarget),
+    paths: keepsPaths(route, atName, atTarget) && !unshared.some(each => isSameName(each.target, route.target)),
     jwt: keepsJwt(called, there, editsRequests),
     quota: isWithinQuota(there.limits, called.limits),
   }

@@ -47,6 +47,8 @@ export interface NameAccess {
   /** The routes that the caller's requests can take while all targets are healthy. */
   routes: RouteAccess[]
   failovers: RouteAccess[]
+  /** The routes to other services that only refused requests match. They are closed only if a proxy applies the called name's rule. */
+  unshared: PartnerRoute[]
   /** True if any call may pass. */
   isOpen: boolean
   /** The rule that describes exactly which requests pass. Undefined if none passes, or if that depends on the route. */
@@ -97,9 +99,9 @@ export class PartnerAccess {
   /** For a caller of this cluster, whose own sidecar chooses the target, the result describes the service of that name. */
   of(caller: Caller, name: string): NameAccess {
     const own = this.direct.of(caller, name)
-    const all = routesOf(name, caller.peer ? this.entries.chain?.(name) : undefined).flatMap(
-      each => this.#onRoute(each, caller, name) ?? [],
-    )
+    const written = routesOf(name, caller.peer ? this.entries.chain?.(name) : undefined)
+    const found = written.map(each => this.#onRoute(each, caller, name))
+    const all = found.filter(each => each !== undefined)
     const routes = all.filter(each => !each.isFailover)
     const open = routes.filter(each => each.isOpen)
     const ends = open.map(({ rules }) => rules.toSorted((a, b) => endMsOf(a) - endMsOf(b))[0]!)
@@ -109,6 +111,7 @@ export class PartnerAccess {
       own,
       routes,
       failovers: all.filter(each => each.isFailover),
+      unshared: written.filter((_, i) => found[i] === undefined),
       isOpen: open.length > 0,
       exact: open.length === routes.length ? exactRule(routes) : undefined,
       expiresAt: ends.sort((a, b) => endMsOf(b) - endMsOf(a))[0]?.source?.expiresAt,

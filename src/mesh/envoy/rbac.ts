@@ -101,7 +101,8 @@ export function rbacRules(
         for (const group of groups) {
           const both = and(or(...principals(judged)), or(...group.principals(judged)))
           const atName = group.source === undefined || ruleOf(called.remaining(group.source, source!))
-          allow(`${name} as ${group.name} => ${called.name}`, [both], [called.isCalled, rule, atName], [source, group.source])
+          const atGateway = !group.source?.losesPaths || called.isAuthorizedByGateway
+          allow(`${name} as ${group.name} => ${called.name}`, [both], [called.isCalled, rule, atName, atGateway], [source, group.source])
         }
     }
   }

@@ -225,6 +225,8 @@ export const Intentions = z.object({
       audit: z.boolean().optional(),
       /** Only for a called name: the fields above with their JWT requirements. */
       withJwt: z.object({ jwt: JwtRequirement.optional(), permissions: IntentionSource.shape.permissions }).optional(),
+      /** Only for a called name whose route edits requests: the target's own permissions allow more than these. */
+      losesPaths: z.boolean().optional(),
     }),
   ),
   /** Only for a called name, at its targets: the providers of its JWT requirements, by name. */

@@ -82,7 +82,7 @@ function failingProxy(
   if (terminating.some(lacks)) return outdated('a mesh gateway')
   if ((isLeftToTarget && sidecars.some(lacks)) || (hasEnvoyGateway && sidecars.some(isBehind))) return outdated('a sidecar there')
   const isBeyondEnvoy = isJwtOrQuota || (term === 'paths' && hasEnvoyGateway && editsRequests)
-  return isBeyondEnvoy && sidecars.length > 0 ? { text: 'a sidecar there is an Envoy', refusesCalls: term === 'jwt' } : undefined
+  return isBeyondEnvoy && sidecars.length > 0 ? { text: 'a sidecar there is an Envoy', refusesCalls: term !== 'quota' } : undefined
 }
 
 /** Selects the proxies that apply the shares of these names across routes. Undefined if there are no such routes. */

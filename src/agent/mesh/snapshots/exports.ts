@@ -21,6 +21,7 @@ import { compileSources } from '../../../mesh/authorization/intention-sources.ts
 import { names as resourceNames, type Self } from '../../../mesh/snapshot/snapshot.ts'
 import { activeFailovers } from './passthrough.ts'
 import { calledSources, providersOfCalled } from '../../../mesh/authorization/called-name.ts'
+import { markLostPaths } from './lost-paths.ts'
 import { withoutLostTerms } from './outdated-proxy.ts'
 import { routesOf } from '../../../mesh/access/partner-routes.ts'
 import { providerResource } from '../../../mesh/config/jwt-provider.ts'
@@ -89,7 +90,8 @@ export function addCalledName(name: string, builder: SnapshotBuilder, context: S
 }
 
 /** Adds the intentions of each other exported name that is routed or fails over to the service, with the providers of their JWTs. */
-export function addNamesPassedTo(service: string, builder: SnapshotBuilder, { tables, datacenter, ca }: SnapshotContext): void {
+export function addNamesPassedTo(service: string, builder: SnapshotBuilder, context: SnapshotContext): void {
+  const { tables, datacenter, ca } = context
   const exports = builder.read(tables.configEntry('exported-services', tables.partitionName))
   for (const name of exports ? builder.read(namesLeadingTo(tables, service)) : []) {
     if (isSameName(name, service) || !hasConsumer(exports, name, () => true)) continue
@@ -100,10 +102,11 @@ export function addNamesPassedTo(service: string, builder: SnapshotBuilder, { ta
       const entry = builder.read(tables.configEntry('jwt-provider', provider))
       return entry ? [[provider, providerResource(entry)] as const] : []
     })
+    const editsRequests = routesOf(name, compiled.chain).some(each => each.editsRequests)
     builder.add('intentions', resourceNames.called(name), {
-      sources,
+      sources: editsRequests ? markLostPaths(sources, { name, target: service }, builder, context) : sources,
       ...(providers.length > 0 && { jwtProviders: Object.fromEntries(providers) }),
-      ...(routesOf(name, compiled.chain).some(each => each.editsRequests) && { editsRequests: true }),
+      ...(editsRequests && { editsRequests }),
     })
   }
 }

@@ -60,7 +60,14 @@ export function proxiesOfSettings(change: CommittedChange, view: SharingView): C
       return { services: [...services, ...tables.configEntries('api-gateway').value.map(each => each.name)], meshGateways: false }
     }
     case 'terminating-gateway':
+    case 'ingress-gateway':
+    case 'api-gateway':
       return before ? { services: [entry.name], meshGateways: false } : noProxies
+    case 'http-route':
+    case 'tcp-route': {
+      const parents = [before, after].flatMap(each => (each as typeof entry | undefined)?.parents ?? [])
+      return { services: parents.map(each => each.name), meshGateways: false }
+    }
     case 'service-router':
     case 'service-splitter':
     case 'service-resolver':

@@ -146,8 +146,8 @@ export async function confirmChange(
   const { tables, traffic } = parts
   const instances = () => [
     ...(given.services.includes('*') ? registeredProxies(tables) : given.services.flatMap(name => tables.connectInstances(name).value)),
-    // Ingress and API gateways call peers, too.
-    ...(given.ofImports ? given.services.flatMap(name => tables.instances(name).value) : []),
+    // Ingress, API and terminating gateways are registered under their own names.
+    ...given.services.flatMap(name => tables.instances(name).value),
     ...tables.gateways().value,
   ]
   const terminating = instances()

@@ -105,3 +105,18 @@ t.test('a proxy that was cut off is named after its node was removed, until the 
   await put(agent.url, 'agent/force-leave/api--far?prune')
   t.has(await deny(agent.url, 'c'), { IsEnforced: true, Unconfirmed: { length: 0 } })
 })
+
+t.test('a change of an edge gateway or of its route names the gateway that has not applied it', async t => {
+  const agent = await agentWithHttp()
+  t.teardown(() => agent.close())
+  const write = async (entry: object) => readAccessHeader((await put(agent.url, 'config', entry)).headers.get(accessHeader) ?? '')
+  const Services = ['ingress', 'api'].map(kind => ({ Kind: `${kind}-gateway`, ID: kind, Service: `${kind}-edge`, Port: 1 }))
+  await put(agent.url, 'internal/isthmus/proxy-node/far', { ID: randomUUID(), Address: '127.0.0.1', Services })
+  const ingress = (Name: string) => ({ Kind: 'ingress-gateway', Name: 'ingress-edge', Listeners: [{ Port: 8080, Services: [{ Name }] }] })
+  await write(ingress('db'))
+  t.match(await write(ingress('cache')), { IsEnforced: false, Unconfirmed: [{ Text: /ingress-edge on far/ }] }, 'a listener')
+  await write({ Kind: 'api-gateway', Name: 'api-edge', Listeners: [{ Name: 'tcp', Port: 8081, Protocol: 'tcp' }] })
+  const route = { Kind: 'tcp-route', Name: 'db', Parents: [{ Name: 'api-edge' }], Services: [{ Name: 'db' }] }
+  await write(route)
+  t.match(await write({ ...route, Parents: [] }), { IsEnforced: false, Unconfirmed: [{ Text: /api-edge on far/ }] }, 'a detached route')
+})

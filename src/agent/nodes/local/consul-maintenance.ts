@@ -1,9 +1,9 @@
 /**
  * Continues the maintenance modes that a Consul client left in the data directory, so that a drained instance still gets no traffic after
- * its host migrates from Consul to isthmus. The import happens once, before the agent first reports its services to a server. Consul's
- * files are not changed.
+ * its host migrates from Consul to isthmus. The import happens before the agent reports its services to a server. Consul's files are
+ * not changed, so only those that Consul has written since the last import are read.
  */
-import { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
@@ -18,7 +18,7 @@ interface ConsulCheck {
 
 export interface MaintenanceOptions {
   dataDir: string
-  /** The directory of the marker file which records that the import is done. */
+  /** The directory of the marker file whose time is that of the last import. */
   ownDir: string
   logger: Logger
 }
@@ -26,8 +26,11 @@ export interface MaintenanceOptions {
 /** Imports Consul's maintenance modes. Call it after the services of the configuration are registered. */
 export async function continueMaintenance(agent: LocalAgent, { dataDir, ownDir, logger }: MaintenanceOptions): Promise<void> {
   const [directory, done] = [join(dataDir, 'checks'), join(ownDir, 'consul-maintenance-read')]
-  if (!existsSync(directory) || existsSync(done)) return
-  for (const { id, notes: reason } of readChecks(directory, logger)) {
+  if (!existsSync(directory)) return
+  const importedMs = statSync(done, { throwIfNoEntry: false })?.mtimeMs ?? -Infinity
+  // Consul replaces a check's file by renaming, which changes the time of the directory.
+  if (statSync(directory).mtimeMs <= importedMs) return
+  for (const { id, notes: reason } of readChecks(directory, importedMs, logger)) {
     if (id === nodeMaintenanceId) await agent.setNodeMaintenance(true, reason)
     if (!id.startsWith(serviceMaintenancePrefix)) continue
     const service = id.slice(serviceMaintenancePrefix.length)
@@ -43,7 +46,7 @@ export async function continueMaintenance(agent: LocalAgent, { dataDir, ownDir, 
 }
 
 /** Reads Consul's check files. An unreadable file is logged, and does not prevent the agent from starting. */
-function readChecks(directory: string, logger: Logger): ConsulCheck[] {
+function readChecks(directory: string, sinceMs: number, logger: Logger): ConsulCheck[] {
   const orNothing = <T>(path: string, read: () => T[]): T[] => {
     try {
       return read()
@@ -55,7 +58,7 @@ function readChecks(directory: string, logger: Logger): ConsulCheck[] {
   return orNothing(directory, () => readdirSync(directory, { withFileTypes: true }))
     .filter(entry => entry.isFile())
     .map(({ name }) => join(directory, name))
-    .flatMap(path => orNothing(path, () => [readCheck(path)]))
+    .flatMap(path => orNothing(path, () => (statSync(path).mtimeMs > sinceMs ? [readCheck(path)] : [])))
 }
 
 /** Consul has one file for each check that does not come from its configuration. */

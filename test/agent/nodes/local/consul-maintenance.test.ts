@@ -1,4 +1,6 @@
-/** A client that starts on the data directory of a Consul client continues its maintenance modes, once. */
+/** A client that starts on the data directory of a Consul client continues its maintenance modes, once for each migration. */
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { pino } from 'pino'
 import t from 'tap'
 import { startAgent } from '../../../../src/index.ts'
@@ -51,4 +53,12 @@ t.test('a drained service and a drained node stay so until they are released', a
   await client.close()
   client = await start()
   t.same(await notesAt(`${client.httpUrl}/v1/agent/checks`), { _node_maintenance: 'new kernel' })
+
+  await client.close()
+  writeFileSync(join(data_dir, 'checks', 'f'), checkFile('_service_maintenance:web', 'web', 'second migration'))
+  client = await start()
+  t.same(await notesAt(`${client.httpUrl}/v1/agent/checks`), {
+    _node_maintenance: 'new kernel',
+    '_service_maintenance:web': 'second migration',
+  })
 })

@@ -351,7 +351,7 @@ export abstract class ProxyBase implements RunningProxy {
   }
 
   async close(): Promise<void> {
-    this.closed = true
+    this.closed = this.recorder.isProxyClosing = true
     this.control.close()
     quotaHandover.delete(this.quotaCounters)
     this.partners.close()

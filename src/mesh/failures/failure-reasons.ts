@@ -202,7 +202,7 @@ const definitions = {
   },
   'unsupported-upgrade': { call: { flag: '-', cause: 'WebSockets need a service with the protocol http or tcp' } },
   'connection-refused': { call: { flag: '-', cause: 'a handshake fails, or a connection limit is reached' } },
-  'proxy-closed': { call: { flag: '-', cause: 'the proxy closes the connection during an HTTP/1.1 request' } },
+  'proxy-closed': { call: { flag: '-', cause: 'the proxy stops, or closes the connection during an HTTP/1.1 request' } },
   'internal-error': {
     call: { flag: '-', cause: 'the proxy has an internal error', advice: 'Report it, with the stack trace from the log of the proxy.' },
   },

@@ -36,6 +36,7 @@ const linesPerBatch = 64
 const ownLeafExpired: Cause = { reason: 'certificate-expired', detail: 'the certificate of this proxy has expired' }
 
 export class Recorder {
+  isProxyClosing = false
   /** True while an access log or a tap needs a record of every request. */
   isActive = false
   tracer: Tracer | undefined

@@ -140,6 +140,8 @@ export class RecordedConnection {
   }
 }
 
+const proxyClosed: Cause = { reason: 'proxy-closed', detail: 'the proxy has stopped' }
+
 /** One record is reused for all requests of an HTTP/1.1 connection, so do not keep a reference to it after `end`. */
 export class RequestRecord implements RequestFacts {
   readonly connection: RecordedConnection
@@ -201,6 +203,8 @@ export class RequestRecord implements RequestFacts {
     this.outcome = outcome
     this.stopWaiting()
     const { recorder } = this.connection
+    // A closing proxy cuts both sides, which the codec would report as the fault of the app or the client.
+    if (recorder.isProxyClosing && (outcome.reason !== 'ok' || this.cause !== undefined)) this.cause = proxyClosed
     if (outcome.durationMs > slowMs && this.isTransfer) recorder.countTransfer(this.connection.upstream)
     if (recorder.isActive || this.span !== undefined || outcome.source !== 'app' || mayBeDenial(outcome)) recorder.record(this)
   }

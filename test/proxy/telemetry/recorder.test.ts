@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect, createServer, type ServerHttp2Stream } from 'node:http2'
-import { createConnection, type AddressInfo } from 'node:net'
+import { createConnection, createServer as createTcpServer, type AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
 import { byteString } from '../../../src/mesh/match/path.ts'
@@ -203,4 +203,18 @@ t.test('HTTP/2 and gRPC have the same records, and failures the codes of why', a
   t.match(await logged({ reason: 'gateway-unreachable' }, ask), { response_flags: 'UF', upstream_transport_failure_reason: /^127.0.0.1:/ })
   scene.east.tell('web-sidecar-proxy', [['endpoints', 'api-endpoints', { endpoints: [] }]])
   t.ok(await logged({ reason: 'no-endpoint', response_flags: 'UH' }, ask))
+})
+
+t.test('a request that a stopping proxy cuts is not blamed on the app or the client', async t => {
+  const [stopping, app] = [await startScene(), createTcpServer()]
+  t.teardown(() => Promise.all([stopping.close(), app.close()]))
+  await once(app.listen(0, '127.0.0.1'), 'listening')
+  const self = { ...sidecarSelf('west', 'api', 'http', (app.address() as AddressInfo).port), ...recording }
+  stopping.west.tell(self.proxyId, [['self', self.proxyId, self]])
+  await eventually(() => JSON.stringify(stopping.api.status.plan()).includes('access.log'))
+  const hasArrived = new Promise(resolve => app.on('connection', socket => socket.on('error', () => {}).on('data', resolve)))
+  const answer = call(stopping.web.port('api?peer=west')!, '/unanswered').catch(() => {})
+  await hasArrived
+  await Promise.all([stopping.api.close(), answer])
+  t.has(await logged({ door: 'inbound', path: '/unanswered' }), { reason: 'proxy-closed' })
 })

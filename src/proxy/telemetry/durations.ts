@@ -1,8 +1,22 @@
-/** The histogram of request durations. A request increments one plain number; the cumulative buckets are computed at a scrape. */
+/**
+ * The histogram of request durations. A request increments one plain number. Traffic reports have all buckets, so that their percentiles are
+ * accurate; a scrape adds them up to the few cumulative buckets of Prometheus.
+ */
 import { registerCollected, type MetricDescription, type Registry } from '../../lib/metrics.ts'
+import { narrowBucketRatio } from '../../wire/proxies/traffic-report.ts'
 
-/** Upper bounds of the buckets. One more bucket takes all longer requests. */
-export const durationBoundsMs: readonly number[] = [0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000]
+const scrapedBoundsMs = [0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000]
+
+/** Upper bounds of the buckets, which include `scrapedBoundsMs`. One more bucket takes all longer requests. */
+export const durationBoundsMs: readonly number[] = [0.1, ...scrapedBoundsMs, 120_000].flatMap((toMs, i, all) => {
+  const ratio = toMs / (all[i - 1] ?? toMs)
+  // The margin leaves room for rounding the bounds.
+  const length = Math.max(1, Math.ceil(Math.log(ratio) / Math.log(narrowBucketRatio - 0.02)))
+  return Array.from({ length }, (_, step) => Number((toMs / ratio ** (1 - (step + 1) / length)).toPrecision(3)))
+})
+
+/** The first bucket that can take a duration, by the number of leading zero bits of that duration in units of 1/16 ms. */
+const firstBuckets = Uint8Array.from({ length: 33 }, (_, zeros) => durationBoundsMs.filter(ms => ms * 16 < 2 ** (31 - zeros)).length)
 
 /** The durations of the requests of one upstream, or of the app. */
 export interface Durations {
@@ -16,7 +30,7 @@ export interface Durations {
 type Series = Pick<Durations, 'buckets' | 'seconds'> & { labels: object }
 
 export function bucketOf(durationMs: number): number {
-  let bucket = 0
+  let bucket = firstBuckets[Math.clz32(durationMs * 16)]!
   while (bucket < durationBoundsMs.length && durationMs > durationBoundsMs[bucket]!) bucket++
   return bucket
 }
@@ -34,8 +48,7 @@ function valuesOf(name: string, { labels, buckets, seconds }: Series) {
     value: number,
   })
   let total = 0
-  const cumulative = Array.from(buckets, (count, i) =>
-    value('bucket', (total += count), { le: i < durationBoundsMs.length ? durationBoundsMs[i]! / 1000 : '+Inf' }),
-  )
-  return [...cumulative, value('sum', seconds.count), value('count', total)]
+  const totals = buckets.map(count => (total += count))
+  const cumulative = scrapedBoundsMs.map(ms => value('bucket', totals[bucketOf(ms)]!, { le: ms / 1000 }))
+  return [...cumulative, value('bucket', total, { le: '+Inf' }), value('sum', seconds.count), value('count', total)]
 }

@@ -14,6 +14,9 @@ export const trafficWindowMs = 10_000
 /** A request that takes longer than this counts as slow. The value is also a bucket bound of the duration histogram. */
 export const slowMs = 500
 
+/** The middle of a bucket whose bounds have at most this ratio is within 9% of every duration in it. Release 0.5.0 has wider buckets. */
+export const narrowBucketRatio = 1.18
+
 export const reportLimits = {
   upstreams: 256,
   callers: 64,
@@ -26,7 +29,7 @@ export const reportLimits = {
   guestRefusals: 64,
   limits: 64,
   outcomes: 320,
-  buckets: 48,
+  buckets: 128,
   nameLength: 256,
   bytes: 512 * 1024,
   validMs: 900_000,

@@ -4,7 +4,7 @@
  */
 import type { FailureMark } from '../../../mesh/failures/failure-marks.ts'
 import type { Rates } from '../../../mesh/diagnostics/traffic-summary.ts'
-import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
+import { narrowBucketRatio, slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const
 
@@ -55,11 +55,10 @@ export class RateSum {
   get rates(): Rates {
     const buckets = [...this.#buckets].sort(([a], [b]) => a - b)
     const total = buckets.reduce((sum, [, { rate }]) => sum + rate, 0)
-    // Interpolate linearly within a bucket, like histogram_quantile in Prometheus.
     const percentile = (share: number) => {
       let left = share * total
       for (const [toMs, { fromMs, rate }] of buckets) {
-        if (left <= rate) return rounded(toMs === Infinity ? fromMs : fromMs + ((toMs - fromMs) * left) / rate)
+        if (left <= rate) return rounded(estimate(fromMs, toMs, left / rate))
         left -= rate
       }
       return null
@@ -68,6 +67,12 @@ export class RateSum {
     for (const key of counted) rates[key] = rounded(rates[key])
     return rates
   }
+}
+
+/** Estimates the duration that `share` of a bucket's requests are below. A wide bucket is interpolated, as Prometheus does. */
+function estimate(fromMs: number, toMs: number, share: number): number {
+  if (toMs === Infinity) return fromMs
+  return toMs <= fromMs * narrowBucketRatio ? Math.sqrt(fromMs * toMs) : fromMs + (toMs - fromMs) * share
 }
 
 export function rounded(value: number): number {

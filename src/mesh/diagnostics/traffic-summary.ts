@@ -90,6 +90,7 @@ const kind = z.enum(['sidecar', 'mesh-gateway'])
 export const ServiceTraffic = z.object({
   service: z.string(),
   kind,
+  /** The number of registered proxies. Client-only sidecars are not counted, but their calls are in `upstreams`. */
   proxies: z.number(),
   /** The number of proxies that are not `down`. */
   proxiesUp: z.number(),

@@ -20,7 +20,6 @@ import {
   type UpstreamTraffic,
 } from '../../../mesh/diagnostics/traffic-summary.ts'
 import {
-  proxyKey,
   reportLimits,
   type CallCounts,
   type HeardProxies,
@@ -32,14 +31,13 @@ import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { callerRows, historySum, usageRates, type ReportedUsage } from './caller-rows.ts'
 import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { explainUnreached } from './failure-causes.ts'
+import { knownProxies, type Heard } from './known-proxies.ts'
 import { RateSum, rounded, type Failures } from './rate-sum.ts'
 import {
   gatewaysOf,
   isAppDown,
   isProxyDown,
   appFaultOf,
-  proxyNames,
-  registeredProxies,
   unreadyPod,
   isUnusedApp,
   type AppFault,
@@ -94,18 +92,8 @@ export interface TrafficRows {
 
 type OtherEnd = Pick<DeniedCaller, 'service' | 'peer' | 'partition'>
 
-/** The merged information of all servers about one proxy. */
-interface Known {
-  /** The newest report of each process. */
-  reports: Map<string, HeardProxies['reports'][number]>
-  follows: boolean
-  isSilent?: boolean
-  signedUntilMs?: number
-  refused?: RefusedProxy
-}
-
 /** The proxies of one service. */
-interface Group {
+interface Group extends Pick<RefusedProxy, 'service' | 'kind'> {
   proxies: ProxyCondition[]
   reports: NodeReport[]
   closed: ClosedUpstream[]
@@ -115,22 +103,19 @@ interface Group {
 
 export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
   const { tables, peerings } = scene
-  const known = knownProxies(scene.heard)
   const groups = new Map<string, Group>()
-  const add = (names: RefusedProxy, instance: CheckServiceNode | undefined) => {
-    const key = proxyKey(names.node, names.proxyId)
-    const heard = known.get(key)
-    known.delete(key)
-    if (!by.allows('service', 'read', names.service) || !by.allows('node', 'read', names.node)) return
-    const group = entryOf(groups, `${names.kind} ${nameKey(names.service)}`, () => ({ proxies: [], reports: [], closed: [] }))
-    group.proxies.push(proxyRow(names, instance, heard, scene))
-    for (const { report } of heard?.reports.values() ?? []) group.reports.push({ ...report, node: names.node })
-    if (isEdgeKind(instance?.service.kind)) group.isEdge = true
-    if (instance && group.proxies.at(-1)!.isAppDown) group.appFault ??= appFaultOf(instance, tables)
-    if (instance) group.closed.push(...closedUpstreams(instance, tables, peerings))
+  for (const { names, instance, heard, isClientOnly } of knownProxies(scene)) {
+    const { service, kind, node } = names
+    if (!by.allows('service', 'read', service) || !by.allows('node', 'read', node)) continue
+    const group = entryOf(groups, `${kind} ${nameKey(service)}`, () => ({ service, kind, proxies: [], reports: [], closed: [] }))
+    for (const { report } of heard?.reports.values() ?? []) group.reports.push({ ...report, node })
+    // A client-only sidecar serves no calls, so it must not count as a proxy that is up.
+    if (!isClientOnly) group.proxies.push(proxyRow(names, instance, heard, scene))
+    if (!instance) continue
+    if (isEdgeKind(instance.service.kind)) group.isEdge = true
+    if (group.proxies.at(-1)!.isAppDown) group.appFault ??= appFaultOf(instance, tables)
+    group.closed.push(...closedUpstreams(instance, tables, peerings))
   }
-  for (const instance of registeredProxies(tables)) add(proxyNames(instance.node.node, instance.service), instance)
-  for (const { refused } of known.values()) if (refused) add(refused, undefined)
   const toPeers = new Map<string, RateSum>()
   const services = [...groups.values()].map(group => serviceRows(group, scene, by, toPeers))
   const peers = by.allows('peering', 'read') ? peerings.map(each => peerRow(each, toPeers.get(each.name), scene)) : []
@@ -138,32 +123,15 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
   for (const each of services.flatMap(({ usage }) => usage)) entryOf(fromPeers, each.counts.peer, () => []).push(each)
   for (const row of peers) if (fromPeers.has(row.peer)) row.inbound = usageRates(fromPeers.get(row.peer)!)
   const histories = [...groups.values()]
-    .filter(({ proxies }) => allowsImported(by, 'service') && by.allows('intention', 'read', proxies[0]!.service))
+    .filter(({ service }) => allowsImported(by, 'service') && by.allows('intention', 'read', service))
     .flatMap(({ reports }) => reports.flatMap(({ history = [] }) => history.filter(each => each.peer !== '')))
   return { services, peers: peers.map(row => ({ ...row, ...historySum(histories.filter(each => each.peer === row.peer)) })) }
-}
-
-export function knownProxies(heard: readonly HeardProxies[]): Map<string, Known> {
-  const known = new Map<string, Known>()
-  const of = (proxy: string) => entryOf(known, proxy, (): Known => ({ reports: new Map(), follows: false }))
-  for (const { reports, following, signed, refused = [], silent = [] } of heard) {
-    for (const proxy of silent) of(proxy).isSilent = true
-    for (const each of refused) of(proxyKey(each.node, each.proxyId)).refused = each
-    for (const proxy of following) of(proxy).follows = true
-    for (const [proxy, untilMs] of signed) of(proxy).signedUntilMs = Math.max(untilMs, of(proxy).signedUntilMs ?? 0)
-    for (const each of reports) {
-      // A process that has switched servers has a report on both. Keep the newer one.
-      const kept = of(each.proxy).reports
-      if (each.ageMs < (kept.get(each.report.process)?.ageMs ?? Infinity)) kept.set(each.report.process, each)
-    }
-  }
-  return known
 }
 
 function proxyRow(
   names: RefusedProxy,
   instance: CheckServiceNode | undefined,
-  known: Known | undefined,
+  known: Heard | undefined,
   { tables, heard, silentServers, nowMs }: TrafficScene,
 ): ProxyCondition {
   const reports = [...(known?.reports.values() ?? [])]
@@ -200,12 +168,11 @@ function proxyRow(
 
 /** Builds the rows of one service. As a side effect, adds the service's calls to peers to `toPeers`. */
 function serviceRows(
-  { proxies, reports, closed, isEdge = false, appFault }: Group,
+  { service, kind, proxies, reports, closed, isEdge = false, appFault }: Group,
   { tables, datacenter }: TrafficScene,
   by: Authorizer,
   toPeers: Map<string, RateSum>,
 ): ServiceRows {
-  const { service, kind } = proxies[0]!
   const inbound = new RateSum()
   const upstreams = new Map<string, OtherEnd & { sum: RateSum; targets: TargetSum }>()
   const redirects = new Map<string, string>()

@@ -91,7 +91,7 @@ function* ofProxies(
   { traffic: { service, kind, proxiesUp }, proxies, appFault }: ServiceRows,
   { isNodeOfUp }: ClusterFacts,
 ): Generator<Found> {
-  const proxy = kind === 'sidecar' && !proxies[0]!.isGateway ? `sidecar of ${service}` : `gateway ${service}`
+  const proxy = kind === 'sidecar' && !proxies[0]?.isGateway ? `sidecar of ${service}` : `gateway ${service}`
   const old = proxies.filter(each => each.isTooOld)
   if (old.length > 0)
     yield {

@@ -3,15 +3,15 @@
  * sidecars, and those of a peer by the sidecars of their callers.
  */
 import { compareText } from '../../../lib/collections/order.ts'
-import { clientOnlyService } from '../../../mesh/catalog/client-only.ts'
 import { isSameName, shown } from '../../../mesh/names/service-name.ts'
 import { isDrained, type DrainScope } from '../../../mesh/routing/drain.ts'
 import type { DrainCalls, RemainingCalls } from '../../../wire/peering/drains.ts'
 import { proxyKey, type Counts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 import { isOutdated, isXdsClient, streamCapabilities, type Capabilities } from '../../../wire/snapshots/proxy-capabilities.ts'
+import { knownProxies } from '../../mesh/traffic/known-proxies.ts'
 import { rounded } from '../../mesh/traffic/rate-sum.ts'
-import { isProxyDown, proxyNames, registeredProxies } from '../../mesh/traffic/registered-proxies.ts'
-import { knownProxies, type TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
+import { isProxyDown } from '../../mesh/traffic/registered-proxies.ts'
+import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { obstacleOf, reasonTexts, type Reason } from './reasons.ts'
 
 /** A running sidecar, or a gateway that makes or serves calls as one does. */
@@ -49,22 +49,13 @@ export function remainingCalls(scope: DrainScope, scene: TrafficScene, isVisible
   }
 }
 
-function runningProxies({ tables, heard }: TrafficScene): Proxy[] {
-  const [known, streams] = [knownProxies(heard), streamCapabilities(heard)]
-  const proxyOf = (key: string, service: string): Proxy => {
-    const reports = Array.from(known.get(key)?.reports.values() ?? [], each => each.report)
-    return { service, reports, streams: streams.get(key) ?? [] }
-  }
-  const registered = registeredProxies(tables).flatMap(instance => {
-    const { node, proxyId, service, kind } = proxyNames(instance.node.node, instance.service)
-    const proxy = proxyOf(proxyKey(node, proxyId), service)
-    return kind === 'sidecar' && (proxy.streams.length > 0 || !isProxyDown(instance)) ? proxy : []
+function runningProxies(scene: TrafficScene): Proxy[] {
+  const capabilities = streamCapabilities(scene.heard)
+  return knownProxies(scene).flatMap(({ names: { node, proxyId, service, kind }, instance, heard }) => {
+    const streams = capabilities.get(proxyKey(node, proxyId)) ?? []
+    const runs = streams.length > 0 || (instance && !isProxyDown(instance))
+    return kind === 'sidecar' && runs ? { service, streams, reports: Array.from(heard?.reports.values() ?? [], each => each.report) } : []
   })
-  const clientOnly = [...streams.keys()].flatMap(key => {
-    const service = clientOnlyService(key.slice(key.indexOf('\n') + 1))
-    return service === undefined ? [] : proxyOf(key, service)
-  })
-  return [...registered, ...clientOnly]
 }
 
 function rateOf({ requests, connections }: Counts, { windowMs }: TrafficReport): number {

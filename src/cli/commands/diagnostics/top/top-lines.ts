@@ -87,7 +87,7 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
   const rows = sorted(services, sort).flatMap(each => [
     [
       each.service,
-      `${each.proxiesUp}/${each.proxies}`,
+      each.proxies === 0 ? '-' : `${each.proxiesUp}/${each.proxies}`,
       ...cells(each, rate(each.denied)).map(cell => (each.proxiesReporting === 0 ? '-' : cell)),
       certificate(each.certificateSeconds),
     ],

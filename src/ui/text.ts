@@ -33,6 +33,8 @@ export function parseName(text: string): ServiceName {
 }
 
 export const isSame = (a = '', b = '') => a.toLowerCase() === b.toLowerCase()
+export const isSameService = (a: ServiceName | undefined, b: ServiceName) =>
+  a !== undefined && isSame(a.service, b.service) && a.peer === b.peer && isSame(a.partition, b.partition)
 export const number = (value: number) => value.toLocaleString('en')
 export const counted = (count: number, one: string, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`
 export const rate = (perSecond: number) => `${perSecond > 0 && perSecond < 10 ? perSecond.toFixed(1) : number(Math.round(perSecond))}/s`

@@ -6,7 +6,7 @@ interface Calls<Served> {
   avoided?: readonly { endpoint?: string | undefined }[] | undefined
 }
 
-/** Returns the service of a peer that has caused most errors. `current` is returned only if the calls are not known to have gone elsewhere. */
+/** Returns the target that has caused most errors. `current` is returned only if the calls are not known to have gone elsewhere. */
 export function failingTarget<Target, Served extends Target & { errors: number }>(
   { errors, servedBy, avoided = [] }: Calls<Served>,
   current: Target | undefined,

@@ -52,8 +52,10 @@ export const UpstreamTraffic = z.object({
   denied: z.number().optional(),
   /** The failover targets currently in use; absent if there are none. */
   failovers: z.array(z.string()).optional(),
-  /** The calls that a route, split, redirect or failover has sent to services of peers; absent if there are none. */
-  servedBy: z.array(z.object({ service: z.string(), peer: z.string(), ...Rates.shape })).optional(),
+  /** The calls that a route, split, redirect or failover has sent to other services, here or in peers; absent if there are none. */
+  servedBy: z.array(z.object({ service: z.string(), peer: z.string(), partition, ...Rates.shape })).optional(),
+  /** The calls that have stayed with the named service; absent if all have. */
+  direct: Rates.optional(),
   /** The requests by subset and cluster; absent if no subset got any. Those of peers are also in `servedBy`. */
   subsets: z.array(z.object({ service: z.string(), subset: z.string(), peer: z.string(), ...Rates.shape })).optional(),
   /** The left targets and ejected instances; absent if there are none. */

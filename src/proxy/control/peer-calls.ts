@@ -42,7 +42,7 @@ function* succeeded(before: TrafficSample, after: TrafficSample, own: string): G
   for (const served of after.served.keys()) {
     const { service, peer } = served.target
     const total = (sample: TrafficSample) => goodRequests(sample.served.get(served)) + (sample.served.get(served)?.answered ?? 0)
-    if (total(after) > total(before)) yield { service: own, peer: shortened(peer), remote: shortened(service), isInbound: false }
+    if (peer && total(after) > total(before)) yield { service: own, peer: shortened(peer), remote: shortened(service), isInbound: false }
   }
 }
 

@@ -1,5 +1,5 @@
 /**
- * Samples the calls that peers and subsets have served, whichever name the app dialled, the targets and instances that calls avoid, the open
+ * Samples the calls that other services and subsets have served, whichever name the app dialled, the targets and instances that calls avoid, the open
  * calls, and the connections that remain at failover targets.
  */
 import { names } from '../../mesh/snapshot/snapshot.ts'
@@ -28,7 +28,7 @@ export function sampleServed(tallies: Iterable<ServedTallies>): ServedSample {
   return sample
 }
 
-/** Returns what peers or subsets served between two samples, by the upstreams that name no peer. `difference` subtracts two counts. */
+/** Returns what other services or subsets served between two samples, by the upstreams that name no peer. `difference` subtracts two counts. */
 export function servedBetween(
   before: ServedSample,
   after: ServedSample,

@@ -10,6 +10,7 @@ import type { NamesFault } from '../../wire/dns/host-names.ts'
 import { isServerError } from '../../mesh/balance/call-result.ts'
 import type { AvoidanceCause } from '../../mesh/failures/avoidance.ts'
 import type { WhyCode } from '../../mesh/failures/failure-reasons.ts'
+import { isSameName } from '../../mesh/names/service-name.ts'
 import { names, type Self, type UpstreamName, type UpstreamResource } from '../../mesh/snapshot/snapshot.ts'
 import { CallerUsage } from './caller-usage.ts'
 import { GuestReport } from './guest-report.ts'
@@ -59,7 +60,7 @@ export interface RequestTallies {
   buckets: Durations['buckets']
 }
 
-/** Counters for the calls to one upstream that one service of a peer, or one subset, has served. */
+/** Counters for the calls to one upstream that one other service, or one subset, has served. */
 export interface ServedTallies extends RequestTallies {
   upstream: string
   target: UpstreamName
@@ -327,22 +328,20 @@ export class ProxyMetrics {
     }
   }
 
-  served(upstream: string, { service, peer }: UpstreamName): ServedTallies {
-    const key = [upstream, peer, service].join('\0')
-    const known = this.#served.get(key)
-    if (known) return known
+  /** Returns undefined for the local service that the app dials, whose calls are the rest. Only the counters of peers are metrics. */
+  served(upstream: string, { service, peer, partition }: UpstreamName): ServedTallies | undefined {
+    const target = { service, peer, ...(partition && { partition }) }
+    if (peer === '' && isSameName(names.of(target), upstream)) return undefined
     const labels = { upstream, peer, target: service }
-    const connections = (outcome: 'ok' | 'failed') => this.#tally('isthmus_proxy_peer_connections_total', { ...labels, outcome })
-    const served: ServedTallies = {
-      ...this.#requestTallies('isthmus_proxy_peer_requests_total', labels),
+    const tally = (name: string, more: Record<string, string>) => (peer === '' ? { count: 0 } : this.#tally(name, { ...labels, ...more }))
+    return this.#served.getOrInsertComputed(`${upstream}\0${names.of(target)}`, () => ({
+      ...reportedTallies(cls => tally('isthmus_proxy_peer_requests_total', { class: cls })),
       upstream,
-      target: { service, peer },
-      connections: connections('ok'),
-      failedConnections: connections('failed'),
+      target,
+      connections: tally('isthmus_proxy_peer_connections_total', { outcome: 'ok' }),
+      failedConnections: tally('isthmus_proxy_peer_connections_total', { outcome: 'failed' }),
       answered: 0,
-    }
-    this.#served.set(key, served)
-    return served
+    }))
   }
 
   allServed(): Iterable<ServedTallies> {
@@ -351,7 +350,7 @@ export class ProxyMetrics {
 
   subsetCalls(upstream: string, { service, peer, subset = '' }: UpstreamResource): ServedTallies {
     return this.#subsets.getOrInsertComputed([upstream, peer, service, subset].join('\0'), () => ({
-      ...this.#requestTallies('isthmus_proxy_subset_requests_total', { upstream, peer, target: service, subset }),
+      ...reportedTallies(cls => this.#tally('isthmus_proxy_subset_requests_total', { upstream, peer, target: service, subset, class: cls })),
       upstream,
       target: { service, peer },
       subset,
@@ -462,16 +461,6 @@ export class ProxyMetrics {
     return sum
   }
 
-  /** Returns tallies whose durations are only for traffic reports. */
-  #requestTallies(name: string, labels: Record<string, string>): RequestTallies {
-    const of = (cls: StatusClass) => this.#tally(name, { ...labels, class: cls })
-    return {
-      byClass: [of('none'), of('1xx'), of('2xx'), of('3xx'), of('4xx'), of('5xx')],
-      seconds: { count: 0 },
-      buckets: new Float64Array(durationBoundsMs.length + 1),
-    }
-  }
-
   #counter(name: string, help: string, labelNames: string[]): void {
     this.#families.set(name, { tallies: new Map() })
     registerCounter(this.registry, { name, help, labelNames }, () => this.counted(name))
@@ -485,6 +474,15 @@ export class ProxyMetrics {
     const tally: Tally = { count: 0 }
     tallies.set(key, { labels, tally })
     return tally
+  }
+}
+
+/** Returns tallies whose durations are only for traffic reports. */
+function reportedTallies(of: (cls: StatusClass) => Tally): RequestTallies {
+  return {
+    byClass: [of('none'), of('1xx'), of('2xx'), of('3xx'), of('4xx'), of('5xx')],
+    seconds: { count: 0 },
+    buckets: new Float64Array(durationBoundsMs.length + 1),
   }
 }
 

@@ -81,7 +81,7 @@ export class Upstream {
   #instanceProbes: Probes | undefined
   readonly #gauges: ProxyMetrics['gauges']
   readonly #metrics: ProxyMetrics
-  #served: ServedTallies | undefined
+  #served: ServedTallies | null | undefined
   #subsetCalls: ServedTallies | undefined
   /** Open TCP tunnels. They are tracked here because the pool does not know the tunnels that have a connection of their own. */
   readonly #tunnels = new ChurnMap<TunnelEnd, (verdict: Verdict) => void>()
@@ -153,10 +153,10 @@ export class Upstream {
     return this.#plan
   }
 
-  /** Counts the calls that a peer serves; undefined for a service of this cluster. */
+  /** Counts the calls that a peer serves, or another service than the one that the app dials; undefined for all other targets. */
   get served(): ServedTallies | undefined {
-    const { name, resource } = this.#plan
-    return resource.peer === '' ? undefined : (this.#served ??= this.#metrics.served(names.dialledOf(name), resource))
+    if (this.#served === undefined) this.#served = this.#metrics.served(names.dialledOf(this.#plan.name), this.#plan.resource) ?? null
+    return this.#served ?? undefined
   }
 
   /** Counts the requests that a subset serves, here or in a peer; undefined without a subset. */
@@ -210,7 +210,7 @@ export class Upstream {
     this.#plan = plan
     if (key !== this.#dialer.key) this.#pool.setKey(this.#dialer.key)
     if (samePlan) return
-    this.#addresses = this.#subsetCalls = undefined
+    this.#addresses = this.#served = this.#subsetCalls = undefined
     this.lastResort.update(plan.resource.lastResort, performance.now())
     this.#showTier()
     this.#followInstances()

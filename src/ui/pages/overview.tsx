@@ -8,7 +8,7 @@ import { ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { BadRate, callRate, hasTraffic, nameOf, Problems } from '../parts/traffic.tsx'
 import { href } from '../route.ts'
-import { duration, number } from '../text.ts'
+import { duration, nameText, number } from '../text.ts'
 import { PeerTable } from './peers.tsx'
 
 export function OverviewPage() {
@@ -116,14 +116,13 @@ function Busiest({ Services, WindowSeconds }: TrafficView) {
     ...(isCalled(each) ? [{ ...each, Peer: '', Partition: undefined, from: '' }] : []),
     // Add rows from the caller's metrics where no local destination has measured the calls: calls to a peer or another partition, and calls
     // that never arrive.
-    ...each.Upstreams.filter(
-      to =>
-        (to.Peer !== '' || to.Partition || (to.Errors + to.FailedConnections > 0 && !called.has(to.Service))) && each.Kind === 'sidecar',
-    ).map(upstream => ({
-      ...upstream,
-      Denied: undefined,
-      from: each.Service,
-    })),
+    ...(each.Kind === 'sidecar' ? each.Upstreams : [])
+      .flatMap(to => [
+        { ...to, ...to.Direct, from: each.Service },
+        ...(to.ServedBy ?? []).map(by => ({ ...by, from: `${each.Service}, called as ${nameText(nameOf(to))}` })),
+      ])
+      .filter(to => to.Peer !== '' || to.Partition || (to.Errors + to.FailedConnections > 0 && !called.has(to.Service)))
+      .map(to => ({ ...to, Denied: undefined })),
   ])
   return (
     <Card title="Traffic" about={`The busiest services in the last ${WindowSeconds} seconds`}>

@@ -1,15 +1,19 @@
-/** The compiled discovery chain of a service as a picture: routes, splits, targets and failover. */
+/** The compiled discovery chain of a service as a picture: routes, splits, targets and failover, with the calls that each gets. */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { DiscoveryChain } from '../../mesh/routing/discovery-chain.ts'
+import type { CallRate, Flow } from '../../wire/views/ui-views.ts'
 import { matchText, type HttpMatch } from '../entries.ts'
 import { editEntry } from '../forms/entry.tsx'
 import { useView } from '../live/views.ts'
 import { Graph, type Edge, type GraphColumn } from '../parts/graph.tsx'
 import { Card, Show } from '../parts/page.tsx'
 import { Name, Notice, ServiceLink } from '../parts/status.tsx'
-import { counted, duration, nameText } from '../text.ts'
+import { Avoided, callsOf, errorsOf } from '../parts/traffic.tsx'
+import { counted, duration, isSameService, nameText, rate } from '../text.ts'
 
 export function Routing({ service }: { service: string }) {
+  const { flows = [] } = useView('flows', { name: service }).value ?? {}
+  const called = flows.filter(each => isSameService(each.called, { service, peer: '' }))
   const edit = (kind: string, text: string) => (
     <button type="button" onClick={() => editEntry(kind, service)}>
       {text}
@@ -18,7 +22,7 @@ export function Routing({ service }: { service: string }) {
   return (
     <Card
       title="Routing"
-      about="The compiled chain, as the callers' proxies get it"
+      about="The compiled chain, with the calls that the sidecars here send to each target"
       actions={
         <>
           {edit('service-router', 'Edit routes')}
@@ -28,7 +32,7 @@ export function Routing({ service }: { service: string }) {
     >
       <Show view={useView('chain', { name: service })}>
         {compiled =>
-          compiled.ok ? <Graph {...new ChainPicture(compiled.chain).draw()} /> : <Notice tone="bad">{compiled.problem}</Notice>
+          compiled.ok ? <Graph {...new ChainPicture(compiled.chain, called).draw()} /> : <Notice tone="bad">{compiled.problem}</Notice>
         }
       </Show>
     </Card>
@@ -36,6 +40,10 @@ export function Routing({ service }: { service: string }) {
 }
 
 type Box = GraphColumn['boxes'][number]
+
+const noCalls: CallRate = { calls: 0, errors: 0 }
+const sumOf = (all: Flow['rates'][]) =>
+  all.reduce((sum, each) => ({ calls: sum.calls + callsOf(each), errors: sum.errors + errorsOf(each) }), noCalls)
 
 class ChainPicture {
   readonly #chain: DiscoveryChain
@@ -49,8 +57,10 @@ class ChainPicture {
   readonly #edges: Edge[] = []
   readonly #drawn = new Set<string>()
   readonly #hasSplits: boolean
+  readonly #flows: Flow[]
 
-  constructor(chain: DiscoveryChain) {
+  constructor(chain: DiscoveryChain, flows: Flow[]) {
+    this.#flows = flows
     this.#chain = chain
     this.#hasSplits = Object.values(chain.nodes).some(node => node.type === 'splitter')
   }
@@ -100,7 +110,7 @@ class ChainPicture {
   }
 
   /** Adds an edge to the box, and the box itself unless it exists. Returns false if it already existed. */
-  #add(column: Box[], box: Box, edge: Omit<Edge, 'to' | 'tone'>): boolean {
+  #add(column: Box[], box: Box, edge: Omit<Edge, 'to' | 'tone'> & Partial<Edge>): boolean {
     this.#edges.push({ tone: 'neutral', ...edge, to: box.id })
     if (this.#drawn.has(box.id)) return false
     this.#drawn.add(box.id)
@@ -127,16 +137,48 @@ class ChainPicture {
 
   #resolve(from: string, key: string, share: number): void {
     const { resolver, loadBalancer } = this.#chain.nodes[key]!
-    if (!resolver || !this.#add(this.#columns.Targets, this.#target(key, resolver.target, loadBalancer?.policy), { from, share })) return
+    if (!resolver) return
+    const { serviceSubset } = this.#chain.targets[resolver.target]!
+    const preferred = this.#callsAt(resolver.target, serviceSubset)
+    const box = this.#target(key, resolver.target, loadBalancer?.policy, preferred)
+    if (!this.#add(this.#columns.Targets, box, { from, share, ...this.#lineOf(preferred) })) return
     for (const [i, target] of (resolver.failover?.targets ?? []).entries()) {
-      this.#add(this.#columns.Failover, this.#target(`failover ${key} ${i}`, target, `Choice ${i + 2} for ${this.#nameOf(key)}`), {
-        from: key,
-        isDashed: true,
-      })
+      const calls = this.#isIdleFailover(target) ? noCalls : this.#callsAt(target, serviceSubset)
+      const choice = this.#target(`failover ${key} ${i}`, target, `Choice ${i + 2} for ${this.#nameOf(key)}`, calls)
+      this.#add(this.#columns.Failover, choice, { from: key, isDashed: true, ...this.#lineOf(calls) })
     }
   }
 
-  #target(id: string, target: string, note: string | undefined): Box {
+  /** Returns the calls that a target gets. A peer may serve the subset of the preferred target, although its own target names none. */
+  #callsAt(target: string, preferredSubset: string | undefined): CallRate {
+    const flows = this.#flows.filter(each => isSameService(each.target, this.#serviceOf(target)))
+    const subsets = flows.flatMap(each => each.subsets ?? [])
+    const own = this.#chain.targets[target]!.serviceSubset
+    const ofSubset = subsets.filter(each => each.subset === (own || preferredSubset))
+    if (own || ofSubset.length > 0) return sumOf(ofSubset)
+    const [all, inSubsets] = [sumOf(flows.map(each => each.rates)), sumOf(subsets)]
+    // The rates are rounded, so their difference may not be exactly zero.
+    return all.calls - inSubsets.calls < 0.05 ? noCalls : { calls: all.calls - inSubsets.calls, errors: all.errors - inSubsets.errors }
+  }
+
+  /** True if a route or split also leads to this failover target, and no caller has failed over to it. Its calls then came that way. */
+  #isIdleFailover(target: string): boolean {
+    const isPreferred = Object.values(this.#chain.nodes).some(each => each.resolver?.target === target)
+    return isPreferred && !this.#flows.some(each => each.failovers?.includes(this.#whyName(target)))
+  }
+
+  /** Leaves the line as it is while the service gets no calls at all. */
+  #lineOf({ calls, errors }: CallRate): Partial<Edge> {
+    return this.#flows.length === 0 ? {} : { isDashed: calls === 0, tone: errors >= 0.05 ? 'bad' : calls > 0 ? 'good' : 'neutral' }
+  }
+
+  /** Names a target as `isthmus why` and the proxies' reports do. */
+  #whyName(target: string): string {
+    const [name, { serviceSubset }] = [this.#serviceOf(target), this.#chain.targets[target]!]
+    return nameText(serviceSubset && !name.partition ? { ...name, service: `${name.service} (${serviceSubset})` } : name)
+  }
+
+  #target(id: string, target: string, note: string | undefined, { calls, errors }: CallRate): Box {
     const { serviceSubset, subset, datacenter } = this.#chain.targets[target]!
     const name = this.#serviceOf(target)
     const notes = [
@@ -152,6 +194,13 @@ class ChainPicture {
         <>
           <ServiceLink {...name} tab="Instances" />
           {notes.map(each => each && <span class="hint">{each}</span>)}
+          {this.#flows.length > 0 && (
+            <span class="rates">
+              <strong>{rate(calls)}</strong>
+              {errors >= 0.05 && <span class="tinted bad">{rate(errors)} fail</span>}
+            </span>
+          )}
+          <Avoided of={this.#flows.flatMap(each => each.avoided ?? []).filter(each => each.target === this.#whyName(target))} />
         </>
       ),
     }

@@ -28,8 +28,8 @@ const kindOf = ({ kind, peer, partition }: ServiceRow, withoutSidecar: string) =
 function useServiceRows() {
   const [view, rates] = [useView('services'), useView('rates').value]
   const value = useMemo(() => {
-    const byName = new Map(rates?.map(each => [each.id.toLowerCase(), each]))
-    return view.value?.map(row => ({ ...row, rates: row.peer || row.partition ? undefined : byName.get(row.service.toLowerCase()) }))
+    const byId = new Map(rates?.map(each => [each.id.toLowerCase(), each]))
+    return view.value?.map(row => ({ ...row, rates: byId.get(row.id.toLowerCase()) }))
   }, [view.value, rates])
   return { ...view, value }
 }

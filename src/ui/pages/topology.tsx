@@ -1,41 +1,29 @@
 /**
- * Draws a service between its callers and its upstreams, with the agent's verdict (such as allow or deny) and the proxies' metrics for each
- * call.
+ * Draws a service between its callers and its upstreams. The measured calls decide the figures and the width of the lines. The registrations
+ * and config entries add the neighbours that are idle, and the agent's verdict (such as allow or deny).
  */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import { avoidanceText } from '../../mesh/failures/avoidance.ts'
-import type { Neighbour, TopologyView } from '../../wire/views/ui-views.ts'
+import type { Flow, Neighbour, TopologyView } from '../../wire/views/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { useView } from '../live/views.ts'
 import { Graph, type Edge } from '../parts/graph.tsx'
 import { Card, Facts, Show } from '../parts/page.tsx'
 import { Name, ServiceLink, Status, toneOf } from '../parts/status.tsx'
-import {
-  BadRate,
-  callRate,
-  hasTraffic,
-  nameOf,
-  Problems,
-  RatesLine,
-  type OtherEnd,
-  type Rates,
-  type ServiceTraffic,
-} from '../parts/traffic.tsx'
+import { Avoided, BadRate, callRate, callsOf, errorsOf, nameOf, Problems, RatesLine, type ServiceTraffic } from '../parts/traffic.tsx'
 import { href } from '../route.ts'
-import { duration, gatewayLabel, isSame, nameText, rate } from '../text.ts'
+import { duration, gatewayLabel, isSame, isSameService, nameText, rate } from '../text.ts'
 
-/** The maximum number of local callers whose traffic figures are requested. */
-const maxMeasured = 19
+/** A neighbour that is known only from its calls has no verdict. */
+type Other = ServiceName & Partial<Neighbour>
 
 interface Link {
-  other: Neighbour
+  other: Other
   source: ServiceName
   destination: ServiceName
-  /**
-   * The call's metrics, one item for each target. They come from the caller's proxy or, for a remote caller, from the called service's
-   * proxy.
-   */
-  measured: (Rates & OtherEnd)[]
+  /** The calls of the source that the destination got. */
+  served: Flow[]
+  /** The calls of the source to the destination's name, wherever they went. */
+  called: Flow[]
   denied: number
 }
 
@@ -48,36 +36,37 @@ export function Topology({ isEdge, ...self }: ServiceName & { isEdge: boolean })
 }
 
 const isLocal = ({ peer, partition }: ServiceName) => peer === '' && !partition
-const isOf = (row: OtherEnd, name: ServiceName) =>
-  isSame(row.Service, name.service) && row.Peer === name.peer && row.Partition === name.partition
-const verdictOf = ({ verdict, isPerRequest }: Neighbour) => (isPerRequest && verdict !== 'unreachable' ? 'depends' : verdict)
+const verdictOf = ({ verdict, isPerRequest }: Other) => (isPerRequest && verdict !== 'unreachable' ? 'depends' : verdict)
+
+/** Appends the measured names that are not listed, in a stable order. */
+function withMeasured(listed: Other[], measured: Other[]): Other[] {
+  const more = measured.filter(each => each.service !== '' && !listed.some(other => isSameService(each, other)))
+  const byName = new Map(more.map(each => [nameText(each).toLowerCase(), each]))
+  return [...listed, ...[...byName.keys()].sort().map(name => byName.get(name)!)]
+}
 
 function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyView & { self: ServiceName; isEdge: boolean }) {
-  const local = callers.filter(isLocal).slice(0, maxMeasured)
-  const traffic = useView('traffic', { name: [self, ...local].map(each => each.service) }).value
-  const trafficOf = (name: ServiceName) => traffic?.Services.find(each => isLocal(name) && isSame(each.Service, name.service))
-  const own = trafficOf(self)
-  const link = (other: Neighbour, source: ServiceName, destination: ServiceName): Link => {
-    const names = [nameText(destination), ...other.targets]
-    const measured = isLocal(source)
-      ? (trafficOf(source)?.Upstreams ?? []).filter(each => names.some(name => isSame(name, nameText(nameOf(each)))))
-      : (own?.Callers ?? []).filter(each => other.targets.length === 0 && isOf(each, source))
+  const { flows = [], omitted: omittedFlows = 0 } = useView('flows', { name: self.service, peer: self.peer }).value ?? {}
+  const traffic = useView('traffic', { name: [self.service, nameText(self)] }).value
+  const own = traffic?.Services.find(each => isLocal(self) && isSame(each.Service, self.service))
+  const denials = (own?.DeniedCallers ?? []).map(each => ({ ...nameOf(each), verdict: 'deny' as const, rate: each.Rate }))
+  const link = (other: Other, source: ServiceName, destination: ServiceName): Link => {
+    const sent = flows.filter(each => isSameService(each.source, source))
     return {
       other,
       source,
       destination,
-      measured,
-      denied: trafficOf(destination)?.DeniedCallers.find(each => isOf(each, source))?.Rate ?? 0,
+      served: sent.filter(each => isSameService(each.target, other.calls ? self : destination) && callsOf(each.rates) > 0),
+      called: sent.filter(each => isSameService(each.called, destination)),
+      denied: denials.find(each => destination === self && isSameService(each, source))?.rate ?? 0,
     }
   }
-  // A caller from a peer that no intention names is known only by its denied calls.
-  const unnamed = (own?.DeniedCallers ?? [])
-    .filter(each => each.Service !== '' && !callers.some(caller => isOf(each, caller)))
-    .map((each): Neighbour => ({ ...nameOf(each), verdict: 'deny', isPerRequest: false, targets: [] }))
-  const [inbound, outbound] = [
-    [...unnamed, ...callers].map(each => link(each, each, each.calls ? { service: each.calls, peer: '' } : self)),
-    upstreams.map(each => link(each, self, each)),
-  ]
+  const sources = flows.flatMap(({ source, called, target }) => (isSameService(target, self) || isSameService(called, self) ? source : []))
+  const targets = flows.flatMap(({ source, target }) => (isSameService(source, self) ? target : []))
+  const inbound = withMeasured(callers, [...sources, ...denials]).map(each =>
+    link(each, each, each.calls ? { service: each.calls, peer: '' } : self),
+  )
+  const outbound = withMeasured(upstreams, targets).map(each => link(each, self, each))
   const boxes = (side: string, links: Link[], none: string) =>
     links.length === 0
       ? [{ id: side, class: 'absent', content: none }]
@@ -86,9 +75,10 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
           class: isLocal(each.other) ? '' : 'remote',
           content: <NeighbourBox {...each} />,
         }))
-  const edge = ({ other, measured }: Link, from: string, to: string): Edge => {
-    const tone = toneOf(verdictOf(other))
-    return { from, to, tone, isDashed: tone === 'bad', share: measured.some(hasTraffic) ? 0.4 : 0 }
+  const edge = ({ other, served }: Link, from: string, to: string): Edge => {
+    const isRefused = toneOf(verdictOf(other) ?? '') === 'bad'
+    if (served.length === 0) return { from, to, tone: isRefused ? 'bad' : 'neutral', isDashed: true }
+    return { from, to, tone: isRefused || served.some(each => errorsOf(each.rates) > 0) ? 'bad' : 'good', share: 0.4 }
   }
   const entrances = exits.length > 0 ? exits.map(name => `exit ${name}`) : ['self']
   const problems = traffic?.Problems.filter(each => isSame(each.Service, nameText(self)) || isSame(each.Destination, nameText(self))) ?? []
@@ -101,7 +91,7 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
       )}
       <Card
         title="Topology"
-        about={`Verdicts are based on the config entries, for GET /.${omitted > 0 ? ` ${omitted} more services are not shown.` : ''}`}
+        about={`Solid lines carry calls now. Verdicts are based on the config entries, for GET /.${omitted + omittedFlows > 0 ? ` ${omitted + omittedFlows} more are not shown.` : ''}`}
       >
         <Graph
           columns={[
@@ -113,12 +103,7 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
                 {
                   id: 'self',
                   class: 'self',
-                  content: (
-                    <>
-                      <Name {...self} />
-                      <RatesLine rates={own} />
-                    </>
-                  ),
+                  content: <Name {...self} />,
                 },
               ],
             },
@@ -131,7 +116,7 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
           ]}
         />
       </Card>
-      {own && <Figures {...own} />}
+      {own && own.Proxies > 0 && <Figures {...own} />}
     </>
   )
 }
@@ -146,7 +131,10 @@ function exitBox(service: string) {
   return { id: `exit ${service}`, content }
 }
 
-function NeighbourBox({ other, source, destination, measured, denied }: Link) {
+function NeighbourBox({ other, source, destination, served, called, denied }: Link) {
+  const { targets = [] } = other
+  // An upstream has a box for each of its targets, so only the box of a caller lists where else its calls went.
+  const elsewhere = called.filter(each => other === source && !isSameService(each.target, destination))
   const call = {
     source: nameText(source.service === '*' ? { ...source, service: 'any-other-service' } : source),
     destination: nameText(destination),
@@ -156,9 +144,9 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
     <>
       <span class="line apart">
         {other === source && other.peer ? <Name {...other} /> : <ServiceLink {...other} />}
-        <Status of={verdict} targets={[nameText(other), ...other.targets]}>
+        {verdict && <Status of={verdict} targets={[nameText(other), ...targets]}>
           {other.isPerRequest && verdict === 'depends' ? 'Per request' : undefined}
-        </Status>
+        </Status>}
       </span>
       {other.gateway && (
         <span class="hint">
@@ -167,16 +155,11 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
         </span>
       )}
       {Boolean(other.exits?.length) && <span class="hint">Through the terminating gateway {other.exits!.join(', ')}</span>}
-      {other.targets.length > 0 && <span class="hint">Routed to {other.targets.join(', ')}</span>}
-      {measured.map(each => (
-        <>
-          <span class="line">
-            {(other.targets.length > 0 || each.ServedBy || each.Subsets) && <span class="hint">All calls to {nameText(nameOf(each))}</span>}
-            <RatesLine rates={each} />
-          </span>
-          <Destinations {...each} />
-        </>
+      {targets.length > 0 && <span class="hint">Routed to {targets.join(', ')}</span>}
+      {[...served, ...elsewhere.filter(each => !served.includes(each))].map(each => (
+        <FlowLines {...each} isElsewhere={!served.includes(each)} />
       ))}
+      <Avoided of={called.flatMap(each => each.avoided ?? [])} />
       {denied > 0 && <span class="rates tinted bad">{rate(denied)} denied</span>}
       <span class="line links">
         {nameText(source) !== '*' && (
@@ -199,28 +182,20 @@ function NeighbourBox({ other, source, destination, measured, denied }: Link) {
   )
 }
 
-/** Shows the peers and subsets that have served an upstream's calls, and the targets and instances that those calls avoid. */
-function Destinations({ ServedBy = [], Subsets = [], Avoided = [] }: Rates) {
+function FlowLines({ called, target, rates, subsets = [], isElsewhere }: Flow & { isElsewhere: boolean }) {
+  const note = isElsewhere ? `Served by ${nameText(target)}` : called && !isSameService(called, target) && `Called as ${nameText(called)}`
   return (
     <>
-      {ServedBy.map(each => (
-        <span class="line">
-          <span class="hint">Served by {nameText({ service: each.Service, peer: each.Peer })}</span>
-          <RatesLine rates={each} />
-        </span>
-      ))}
-      {Subsets.map(each => (
+      <span class="line">
+        {note && <span class="hint">{note}</span>}
+        <RatesLine rates={rates} />
+      </span>
+      {subsets.map(each => (
         <span class="line">
           <span class="hint">
-            Subset {each.Subset} of {nameText({ service: each.Service, peer: each.Peer })}
+            Subset {each.subset} of {nameText(target)}
           </span>
           <RatesLine rates={each} />
-        </span>
-      ))}
-      {Avoided.map(({ Target, Endpoint, Cause, NextTrialSeconds }) => (
-        <span class="hint tinted warn">
-          {Endpoint === undefined ? `Left ${Target}` : `Ejected ${Endpoint || 'an instance'} of ${Target}`}:{' '}
-          {avoidanceText(Cause, NextTrialSeconds)}
         </span>
       ))}
     </>

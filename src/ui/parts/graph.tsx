@@ -33,8 +33,8 @@ export function Graph({ columns, edges }: { columns: GraphColumn[]; edges: Edge[
   return (
     <div class="graph" ref={frame}>
       <svg class="edges" aria-hidden="true">
-        {edges.map(({ tone, isDashed, share = 0 }, i) => (
-          <path class={tone} d={paths[i]} stroke-width={1.5 + 2.5 * share} stroke-dasharray={isDashed ? '4 5' : undefined} />
+        {edges.map(({ from, to, tone, isDashed, share = 0 }, i) => (
+          <path data-edge={`${from} > ${to}`} class={tone} d={paths[i]} stroke-width={1.5 + 2.5 * share} stroke-dasharray={isDashed ? '4 5' : undefined} />
         ))}
       </svg>
       {columns.map(({ title, boxes }) => (

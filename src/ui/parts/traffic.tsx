@@ -1,6 +1,7 @@
 /** Figures and problems of the agent's traffic summary. The agent decides what is a problem. */
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
-import type { TrafficView } from '../../wire/views/ui-views.ts'
+import { avoidanceText } from '../../mesh/failures/avoidance.ts'
+import type { Flow, TrafficView } from '../../wire/views/ui-views.ts'
 import { editIntention } from '../forms/intention.tsx'
 import { href, serviceHref } from '../route.ts'
 import { duration, label, parseName, rate } from '../text.ts'
@@ -15,7 +16,7 @@ export const nameOf = ({ Service, Peer, Partition }: OtherEnd): ServiceName => (
 
 export const hasTraffic = (rates: Rates | undefined): rates is Rates =>
   !!rates && rates.Requests + rates.Connections + rates.FailedConnections > 0
-export const callRate = ({ Requests, Connections }: Rates) =>
+export const callRate = ({ Requests, Connections }: Pick<Rates, 'Requests' | 'Connections'>) =>
   Requests > 0 || Connections === 0 ? rate(Requests) : rate(Connections).replace('/', ' conn/')
 
 /** Shows a rate that should be zero, and highlights it if it is not. */
@@ -23,16 +24,34 @@ export function BadRate({ of }: { of: number }) {
   return <span class={of > 0 ? 'tinted bad' : 'muted'}>{rate(of)}</span>
 }
 
-export function RatesLine({ rates }: { rates: Rates | undefined }) {
-  if (!hasTraffic(rates)) return null
-  const failed = rates.Errors || rates.FailedConnections
+export const callsOf = ({ requests, connections, failedConnections }: Flow['rates']) => requests || Math.max(connections, failedConnections)
+export const errorsOf = ({ errors, failedConnections }: Flow['rates']) => errors || failedConnections
+
+export function RatesLine({ rates }: { rates: Flow['rates'] }) {
+  if (callsOf(rates) === 0) return null
   return (
     <span class="rates">
-      <strong>{callRate(rates)}</strong>
-      {rates.P99Ms !== null && <span>p99 {duration(rates.P99Ms)}</span>}
-      {failed > 0 && <span class="tinted bad">{rate(failed)} fail</span>}
-      {rates.ClientErrors > 0 && <span class="tinted warn">{rate(rates.ClientErrors)} get 4xx</span>}
+      <strong>{callRate({ Requests: rates.requests, Connections: rates.connections })}</strong>
+      {rates.p50Ms !== null && <span>p50 {duration(rates.p50Ms)}</span>}
+      {rates.p99Ms !== null && <span>p99 {duration(rates.p99Ms)}</span>}
+      {errorsOf(rates) > 0 && <span class="tinted bad">{rate(errorsOf(rates))} fail</span>}
+      {rates.clientErrors > 0 && <span class="tinted warn">{rate(rates.clientErrors)} get 4xx</span>}
     </span>
+  )
+}
+
+/** Lists the targets that calls have left and the instances that they avoid, once each. */
+export function Avoided({ of }: { of: NonNullable<Flow['avoided']> }) {
+  const byTarget = new Map(of.map(each => [JSON.stringify([each.target, each.endpoint]), each]))
+  return (
+    <>
+      {[...byTarget.values()].map(({ target, endpoint, cause, nextTrialSeconds }) => (
+        <span class="hint tinted warn">
+          {endpoint === undefined ? `Left ${target}` : `Ejected ${endpoint || 'an instance'} of ${target}`}:{' '}
+          {avoidanceText(cause, nextTrialSeconds)}
+        </span>
+      ))}
+    </>
   )
 }
 

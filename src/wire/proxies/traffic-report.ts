@@ -24,7 +24,7 @@ export const reportLimits = {
   usage: 256,
   usagePerOrigin: 32,
   targets: 8,
-  /** The most services of peers, and the most subsets, for which one upstream's calls are counted. */
+  /** The most other services, and the most subsets, for which one upstream's calls are counted. */
   served: 32,
   guestRefusals: 64,
   limits: 64,
@@ -116,7 +116,7 @@ export const UpstreamCounts = CallCounts.extend({
   deniedBy: z.array(Target.extend({ count })).max(reportLimits.targets).optional(),
   /** The failover targets currently in use, named as in `isthmus why`. */
   failovers: z.array(name).max(reportLimits.targets).optional(),
-  /** The calls that went to services of peers, if the upstream does not itself name a peer. */
+  /** The calls that went to other services, unless the upstream itself names a peer. Release 0.5.0 lists only the services of peers. */
   servedBy: Served.optional(),
   /** The requests that went to subsets, here or in peers. Those of peers are also in `servedBy`. */
   subsets: Served.optional(),

@@ -8,7 +8,7 @@ import type { AggregateStatus } from '../../mesh/catalog/check.ts'
 import type { ServiceName, Verdict, WhyReport } from '../../mesh/explain/why-report.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { CompiledChain } from '../../mesh/routing/discovery-chain-compiler.ts'
-import type { CallerTraffic, History, Problem, TrafficSummary } from '../../mesh/diagnostics/traffic-summary.ts'
+import type { AvoidedTraffic, CallerTraffic, History, Problem, Rates, TrafficSummary } from '../../mesh/diagnostics/traffic-summary.ts'
 import type { AppRow } from '../sharing/apps.ts'
 import type { AuditRecord } from './audit.ts'
 import type { PartnerStatus } from './status.ts'
@@ -24,6 +24,7 @@ export interface Views {
   traffic: TrafficView
   rates: RateRow[]
   usage: UsageView
+  flows: FlowsView
   mesh: MeshView
   audit: { kinds: string[]; records: AuditRecord[] }
   services: ServiceRow[]
@@ -55,6 +56,7 @@ const endpointsOf: Record<ViewName, string[]> = {
   traffic: ['/v1/isthmus/traffic'],
   rates: ['/v1/isthmus/traffic'],
   usage: ['/v1/isthmus/traffic'],
+  flows: ['/v1/isthmus/traffic'],
   mesh: ['/v1/isthmus/traffic', '/v1/internal/ui/service-topology/'],
   audit: ['/v1/isthmus/audit'],
   services: ['/v1/catalog/services', '/v1/internal/ui/services'],
@@ -147,7 +149,7 @@ export interface CallRate {
   errors: number
 }
 
-/** The call rate of one local service, whose name is the row's `id`. */
+/** The call rate of one service, with the `id` of its `ServiceRow`. For an imported service, these are the calls from here. */
 export interface RateRow extends Row, CallRate {
   history: History | undefined
 }
@@ -156,6 +158,24 @@ export interface UsageView {
   callers: (CallerTraffic & { to: string })[]
   omitted: number
   history: History | undefined
+}
+
+/** The measured calls from `source` that went to `target`. An empty `source.service` stands for callers that are not counted by name. */
+export interface Flow {
+  source: ServiceName
+  /** The name that the source calls. It is absent if only the target has measured the calls. */
+  called?: ServiceName
+  target: ServiceName
+  rates: Rates
+  subsets?: (Rates & { subset: string })[]
+  /** The state of the called name's targets. It is in the flow whose `target` is that name, which exists even without calls. */
+  failovers?: string[]
+  avoided?: AvoidedTraffic[] | undefined
+}
+
+export interface FlowsView {
+  flows: Flow[]
+  omitted: number
 }
 
 export interface MeshNode extends Row, CallRate {

@@ -64,7 +64,7 @@ export class RateSum {
       return null
     }
     const rates = { ...this.#sums, p50Ms: percentile(0.5), p90Ms: percentile(0.9), p99Ms: percentile(0.99) }
-    for (const key of counted) rates[key] = rounded(rates[key])
+    for (const key of counted) rates[key] = rounded(Math.max(0, rates[key]))
     return rates
   }
 }

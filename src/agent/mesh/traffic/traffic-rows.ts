@@ -252,8 +252,9 @@ function ofTargets(
   targets: TargetSum,
   by: Authorizer,
   seesDetails: boolean,
-): Pick<UpstreamTraffic, 'denied' | 'failovers' | 'servedBy' | 'subsets' | 'avoided'> {
+): Pick<UpstreamTraffic, 'denied' | 'failovers' | 'servedBy' | 'direct' | 'subsets' | 'avoided'> {
   const { denials, failovers } = targets
+  const isHttp = targets.served.values().some(({ sum }) => sum.rates.requests > 0)
   const denied = rounded([...denials.values()].reduce((sum, { rate }) => sum + rate, 0))
   const servedBy = [...targets.served.values()]
     .filter(({ target }) => mayRead(by, target))
@@ -278,6 +279,8 @@ function ofTargets(
     ...(denied > 0 && { denied }),
     ...(failovers.size > 0 && { failovers: [...failovers] }),
     ...(servedBy.length > 0 && { servedBy }),
+    // The pooled connections of HTTP are not counted by target.
+    ...(targets.served.size > 0 && { direct: { ...targets.direct.rates, ...(isHttp && { connections: 0, failedConnections: 0 }) } }),
     ...(subsets.length > 0 && { subsets }),
     ...(avoided.length > 0 && { avoided }),
   }

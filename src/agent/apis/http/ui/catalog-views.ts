@@ -2,6 +2,7 @@
 import { hostPort } from '../../../../lib/net/address.ts'
 import { forEachInSlices, nextSlice } from '../../../../lib/time/slices.ts'
 import { aggregateStatus, type HealthCheck } from '../../../../mesh/catalog/check.ts'
+import type { ServiceName } from '../../../../mesh/explain/why-report.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { isExportedToPartition } from '../../../../mesh/routing/exported.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
@@ -92,9 +93,13 @@ function partitionRows({ unfiltered, caller }: ViewCall, reads: ReadSet): Servic
       const instances = reads.read(foreign.instances(name))
       if (instances.every(({ service }) => service.kind)) return []
       const row = serviceRow(instances, reads.read(foreign.connectInstances(name)))
-      return { ...row, id: `${row.id} ${partition}`, partition }
+      return { ...row, id: serviceRowId({ ...row, partition }), partition }
     })
   })
+}
+
+export function serviceRowId({ service, peer, partition }: ServiceName): string {
+  return `${service} ${peer}${partition ? ` ${partition}` : ''}`
 }
 
 function serviceRow(instances: Instances, proxies: Instances): ServiceRow {
@@ -103,7 +108,7 @@ function serviceRow(instances: Instances, proxies: Instances): ServiceRow {
   const { service, peerName: peer, kind } = instances[0]!.service
   const checks = withSidecars(instances, proxies).map(each => each.checks)
   const row = {
-    id: `${service} ${peer}`,
+    id: serviceRowId({ service, peer }),
     service,
     peer,
     kind: kind || (proxies.length > 0 ? 'mesh' : ''),

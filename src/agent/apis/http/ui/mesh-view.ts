@@ -7,6 +7,7 @@ import type { ServiceName } from '../../../../mesh/explain/why-report.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import type { CallRate, MeshEdge, MeshNode, MeshView } from '../../../../wire/views/ui-views.ts'
 import { mayReadImported } from '../../../state/catalog/tables/visible-tables.ts'
+import { flowsOf } from './flows.ts'
 import { readRegistrations } from './registrations.ts'
 import { callRate, inboundRate, readTraffic } from './usage-views.ts'
 import type { ViewCall } from './view.ts'
@@ -93,13 +94,9 @@ async function readGraph(call: ViewCall): Promise<MeshGraph> {
   for (const [service, upstream] of registered.upstreams.values()) graph.link(local(service), upstream)
   for (const { name, consumers } of agent.tables.configEntry('exported-services', unfiltered.partitionName).value?.services ?? [])
     for (const { peer = '', partition } of consumers) graph.link({ service: '', peer, partition }, local(name))
-  for (const each of services.filter(({ kind }) => kind === 'sidecar')) {
-    const self = local(each.service)
-    Object.assign(graph.node(self) ?? {}, inboundRate(each))
-    for (const upstream of each.upstreams) graph.link(self, upstream, callRate(upstream))
-    // Count only remote callers here: the sidecar of a local caller has reported the same calls.
-    for (const from of each.callers ?? []) graph.link(from, self, from.peer || from.partition ? callRate(from) : idle)
-  }
+  for (const each of services.filter(({ kind }) => kind === 'sidecar'))
+    Object.assign(graph.node(local(each.service)) ?? {}, inboundRate(each))
+  for (const { source, target, rates } of flowsOf(services)) graph.link(source, target, callRate(rates))
   for (const { peer } of peers) if (!graph.nodes.has(`peer ${peer} caller`)) graph.node({ service: '', peer })
   for (const { service, peer, severity, text } of problems) {
     for (const id of service ? [`service ${nameKey(service)}`] : [`peer ${peer} caller`, `peer ${peer} upstream`]) {

@@ -24,7 +24,7 @@ import { healthView, instanceRows, nodeRows, nodeView, serviceRows, warmServiceR
 import { gatewayRows, gatewayView } from './gateway-views.ts'
 import { meshView } from './mesh-view.ts'
 import { topologyView } from './topology-view.ts'
-import { rateRows, usageView } from './usage-views.ts'
+import { flowsView, rateRows, usageView } from './usage-views.ts'
 import type { View, ViewCall } from './view.ts'
 
 const trafficRows = 20
@@ -65,6 +65,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
   },
   rates: { isVolatile: true, hasRows: true, read: rateRows },
   usage: { isVolatile: true, read: usageView },
+  flows: { needs: readsService, isVolatile: true, read: flowsView },
   mesh: { isVolatile: true, read: meshView },
   audit: { needs: readsAudit, isVolatile: true, read: async call => ({ kinds: auditKinds, records: await auditRecords(call) }) },
   services: { hasRows: true, read: serviceRows, warmUp: warmServiceRows },

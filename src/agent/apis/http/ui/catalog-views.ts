@@ -1,7 +1,7 @@
 /** Views of services, instances and nodes. A sidecar is shown as part of the instance that it serves. */
 import { hostPort } from '../../../../lib/net/address.ts'
 import { forEachInSlices, nextSlice } from '../../../../lib/time/slices.ts'
-import { aggregateStatus, type HealthCheck } from '../../../../mesh/catalog/check.ts'
+import { aggregateStatus, HealthCheck } from '../../../../mesh/catalog/check.ts'
 import type { ServiceName } from '../../../../mesh/explain/why-report.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { isExportedToPartition } from '../../../../mesh/routing/exported.ts'
@@ -11,7 +11,7 @@ import type { CheckRow, HealthView, InstanceRow, NodeRow, NodeView, ServiceRow }
 import type { ReadSet } from '../../../state/catalog/tables/read-set.ts'
 import type { Tables } from '../../../state/catalog/tables/tables.ts'
 import { mayReadImported } from '../../../state/catalog/tables/visible-tables.ts'
-import { isDown } from '../../../state/catalog/endpoints.ts'
+import { isDown, servingStatus } from '../../../state/catalog/endpoints.ts'
 import { peersOf } from '../endpoints/ui/ui-summary.ts'
 import { perNode } from './per-node.ts'
 import { readRegistrations } from './registrations.ts'
@@ -69,7 +69,9 @@ export function serviceRows(call: ViewCall, reads: ReadSet): ServiceRow[] {
   for (const peer of peersOf(unfiltered, reads)) {
     for (const { service } of reads.read(tables.importedServices(peer))) {
       const instances = reads.read(tables.instances(service, peer))
-      if (!instances.every(isSidecar)) rows.push(serviceRow(instances, reads.read(tables.connectInstances(service, peer))))
+      if (instances.every(isSidecar)) continue
+      const gateways = reads.read(tables.connectInstances(service, peer))
+      rows.push(serviceRow(withGatewayCheck(instances, gateways, call, reads), gateways))
     }
   }
   return [...rows, ...partitionRows(call, reads)]
@@ -121,6 +123,24 @@ function serviceRow(instances: Instances, proxies: Instances): ServiceRow {
   return row
 }
 
+/**
+ * Adds a failing check to the instances of a peer's service if no gateway leads to them. A service that never had a gateway only gets a
+ * warning, because it may be exported only for discovery.
+ */
+function withGatewayCheck(instances: Instances, gateways: Instances, { unfiltered }: ViewCall, reads: ReadSet): Instances {
+  // A peer marks its gateways as down for a service without a healthy instance, which has failing checks of its own.
+  if (gateways.some(each => !isDown(servingStatus(each))) || instances.every(each => isDown(servingStatus(each)))) return instances
+  const { service, peerName: peer } = instances[0]!.service
+  const isOfMesh = gateways.length > 0 || reads.read(unfiltered.importedName(service, peer))?.lastProtocol !== undefined
+  const cause = gateways.length > 0 ? 'no healthy mesh gateway' : 'no mesh gateway, or no sidecar of this service'
+  const check = HealthCheck.parse({
+    name: 'Mesh gateway',
+    status: isOfMesh ? 'critical' : 'warning',
+    output: `${peer} has ${cause}, so calls through the mesh fail.`,
+  })
+  return instances.map(each => ({ ...each, checks: [...each.checks, check] }))
+}
+
 /** Adds to each instance its sidecar and the sidecar's checks. */
 function withSidecars(instances: Instances, proxies: Instances): (CheckServiceNode & { sidecar?: CheckServiceNode })[] {
   const served = ({ node, service: { proxy } }: CheckServiceNode) =>
@@ -157,9 +177,14 @@ function rowsOf(instances: Instances, proxies: Instances): InstanceRow[] {
   }))
 }
 
-export function instanceRows({ agent: { tables }, query }: ViewCall, reads: ReadSet): InstanceRow[] {
+export function instanceRows(call: ViewCall, reads: ReadSet): InstanceRow[] {
+  const {
+    agent: { tables },
+    query,
+  } = call
   const [name, peer] = [query.get('name'), query.get('peer')]
-  return rowsOf(reads.read(tables.instances(name, peer)), reads.read(tables.connectInstances(name, peer)))
+  const [instances, proxies] = [reads.read(tables.instances(name, peer)), reads.read(tables.connectInstances(name, peer))]
+  return rowsOf(peer === '' ? instances : withGatewayCheck(instances, proxies, call, reads), proxies)
 }
 
 export function nodeRows(call: ViewCall, reads: ReadSet): NodeRow[] {

@@ -101,6 +101,8 @@ export const WhyStep = z.object({
   endpoints: z.array(WhyEndpoint).optional(),
   certificates: z.array(WhyCertificate).optional(),
   intentions: z.array(WhyRule).optional(),
+  /** The local service whose intentions this step applies. After a route or split, that is not the called one. */
+  intentionsOf: z.string().optional(),
   next: z.string().optional(),
   /** Set if `next` is about a share, and so also suits a host of `isthmus up`. */
   isNextForShare: z.boolean().optional(),

@@ -96,6 +96,8 @@ export interface WhyScene {
   importDecision(caller: string, target: { service: string; peer: string }): ImportDecision | undefined
   /** The terms that a peer has sent for a local caller, as a sentence. */
   terms(service: string, peer: string, caller: string): string | undefined
+  /** The quotas that a peer has sent for a local caller; empty if there are none. */
+  quotas(service: string, peer: string, caller: string): string
   /** Peers to which a name is exported. */
   consumers(service: string): readonly string[]
   /** Peers that the exports name for a service, but with which there is no peering. */

@@ -12,6 +12,6 @@ export function subsetDetails(plans: readonly (UpstreamPlan | undefined)[]): str
   if (subset === undefined || places.length === 0) return []
   return [
     `the subset ${subset} is not kept at ${listed(places)}, so any version may answer there; ` +
-      'a peer keeps it if it is in a sameness group with this cluster, and has a split for that subset',
+      'a peer keeps it if it is in a sameness group with this cluster, and has a split for that subset, unless the caller is an Envoy',
   ]
 }

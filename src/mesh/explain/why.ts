@@ -51,6 +51,8 @@ export interface Question {
   dialled?: DialledName | undefined
   /** With `isByName`: the destination to which Kubernetes resolves the URL. */
   located?: Located | undefined
+  /** Tells whether the caller's proxy is an Envoy. Without it, every proxy counts as one of isthmus. */
+  isEnvoy?: ((node: string, proxyId: string) => boolean) | undefined
 }
 
 const outgoingWays = {
@@ -526,9 +528,11 @@ class Explanation {
     } else if (this.#question.source.peer === '') return
     this.steps.push(...links.filter(each => !isMissing(each)))
     const atName = called && explainCalledName(called, this.#question, this.#scene)
+    if (atName) atName.intentionsOf = this.#question.destination.service
     if (atName) this.#add(this.#withExpiry(target === undefined ? atName : { ...atName, target }, this.#question.destination.service))
     if (atName?.state === 'failed') return
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
+    if (step && peer === '') step.intentionsOf = service
     // An unrestricted intention at the target would give the caller more than its share. The list of shares advises the same terms.
     if (atName && step?.state === 'failed') {
       step.next = advised`follow the warning of: ${isthmus`share ${this.#question.destination.service}`}`
@@ -572,7 +576,9 @@ class Explanation {
     // The fourth label of an exported service's SNI is the name by which the peer knows this cluster.
     const ours = sni.split('.')[3] ?? ''
     const terms = this.#scene.terms(service.service, service.peer, source.service)
-    const text = `${service.peer} decides by its own intentions, which are not known here${shareEnd ? `, but it reports that ${shareEnd}` : ''}`
+    const quotas = this.#scene.quotas(service.service, service.peer, source.service)
+    const reported = shareEnd ? `, but it reports that ${shareEnd}` : quotas && `, and limits the calls: ${quotas}`
+    const text = `${service.peer} decides by its own intentions, which are not known here${reported}`
     const why = [`${source.service}@${ours}`, service.service, request.method, request.target].map(shellWord).join(' ')
     const read = `consul config read -kind service-intentions -name ${shellWord(service.service)}`
     const next = `ask the operator of ${service.peer} to run there: isthmus why ${why} (if it is a Consul cluster: ${read})`

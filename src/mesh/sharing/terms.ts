@@ -124,6 +124,13 @@ export function endAdvice({ how }: Pick<EndedShare, 'how'>, peer: string): strin
   return `ask the operator of ${peer} to ${how === 'expired' ? 'renew it' : 'share it again'}`
 }
 
+/** Describes the quotas at which the peer refuses a caller's calls: that of its share, and that of this whole cluster. */
+export function quotasText(terms: KnownTerms | undefined, service: string, caller: string): string {
+  const share = shareOf(terms, service, caller)
+  const [own, ofCluster] = [share && !('how' in share) && quotaText(share.limits), quotaText(terms?.peerLimits)]
+  return [own && `${own} for ${caller}`, ofCluster && `${ofCluster} for this whole cluster`].filter(Boolean).join('; ')
+}
+
 /** Describes a caller's terms. Returns undefined if they are unknown, or if the share has ended. */
 export function termsText(terms: KnownTerms | undefined, service: string, caller: string): string | undefined {
   const share = shareOf(terms, service, caller)

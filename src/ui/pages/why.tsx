@@ -57,11 +57,13 @@ export function WhyPage({ get }: Route) {
  * certificate.
  */
 function PresentProblems({ question, headers }: { question: Question; headers: string }) {
-  const { source, destination } = question
+  const report = useReport(question, headers).value
+  // The report has the service behind a mesh name.
+  const { source, destination } = report && !report.origin ? report : question
   const isRequest = isUrl(destination)
   const ends = (isRequest ? [source] : [source, destination]).map(parseName)
   const local = ends.flatMap(({ service, peer, partition }) => (peer === '' && !partition ? [service] : []))
-  const steps = useReport(question, headers).value?.steps ?? []
+  const steps = report?.steps ?? []
   const passesGateway = steps.some(each => each.isLocalGateway)
   const services = useView('services').value ?? []
   const gateways = services.flatMap(each => (passesGateway && each.kind === 'mesh-gateway' && each.peer === '' ? [each.service] : []))
@@ -181,21 +183,28 @@ function Answer({ question, headers }: { question: Question; headers: string }) 
   )
 }
 
-function Remedy({ code, verdict, ...report }: WhyReport) {
+function Remedy({ code, steps, ...report }: WhyReport) {
   const [source, { service, peer, partition }] = [parseName(report.source), parseName(report.destination)]
-  if (peer !== '' || partition || report.destination === report.origin) return null
-  if (report.steps.some(({ step, state }) => state === 'failed' && stages[step] === 'Gateway')) return null
-  if (code === 'not-exported' && (source.peer || source.partition))
+  if (steps.some(({ step, state }) => state === 'failed' && stages[step] === 'Gateway')) return null
+  if (code === 'not-exported' && (source.peer || source.partition) && peer === '' && !partition)
     return (
       <button type="button" onClick={() => (source.peer ? openShare(service, source) : addExport({ ...source, service }))}>
         {source.peer ? 'Share' : 'Export'} it
       </button>
     )
-  return verdict === 'deny' || verdict === 'allow' ? (
-    <button type="button" onClick={() => editIntention(source, service)}>
-      Edit intention
-    </button>
-  ) : null
+  if (report.verdict === 'unreachable') return null
+  // Offer the intentions that deny the call or, if no step fails, those that allow it.
+  const failed = steps.filter(each => each.state === 'failed')
+  const names = new Set((failed.length > 0 ? failed : steps).flatMap(each => each.intentionsOf ?? []))
+  return (
+    <>
+      {[...names].map(name => (
+        <button type="button" onClick={() => editIntention(source, name)}>
+          Edit intention{isSame(name, service) ? '' : ` for ${name}`}
+        </button>
+      ))}
+    </>
+  )
 }
 
 const stages: Record<WhyStepName, string> = {

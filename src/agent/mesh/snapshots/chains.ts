@@ -111,8 +111,9 @@ function addTargets(
     const resource = targetOf(target, chain, node, dialled, builder, context)
     if (resource !== undefined) resources.set(target.id, resource)
   }
-  const kept = keepSubsets(withoutAbsentTargets(chain, resources), resources, builder, context)
-  markLastResorts(resources, dialled.proxy, builder, context)
+  const present = withoutAbsentTargets(chain, resources)
+  const kept = context.isEnvoy ? present : keepSubsets(present, resources, builder, context)
+  if (!context.isEnvoy) markLastResorts(resources, dialled.proxy, builder, context)
   const served = skipDenyingTargets(kept, resources, dialled.proxy, builder, context)
   const targets: Record<string, string> = {}
   for (const [id, resource] of resources) {

@@ -12,7 +12,7 @@ import { expiryText, renewalAdvice, type PeerCaller } from '../../../mesh/sharin
 import type { IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../../mesh/peering/freshness.ts'
 import { importDecision } from '../../../mesh/authorization/imports.ts'
-import { termsText } from '../../../mesh/sharing/terms.ts'
+import { quotasText, termsText } from '../../../mesh/sharing/terms.ts'
 import type { Peering } from '../../../mesh/peering/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../../mesh/plan/plan.ts'
 import { consumersIn, partitionConsumersIn, servedElsewhereMeta } from '../../../mesh/routing/exported.ts'
@@ -65,18 +65,14 @@ export interface PeeringFacts {
 /** Returns the tables of another partition, if the reader may see everything that a report shows of that partition. */
 export type Entering = (partition: string) => SnapshotTables | undefined
 
-export function whyScene(
-  { source, destination, origin, isByName, located }: Question,
-  context: SnapshotContext,
-  peerings: PeeringFacts,
-  enter?: Entering,
-): WhyScene {
+export function whyScene(question: Question, context: SnapshotContext, peerings: PeeringFacts, enter?: Entering): WhyScene {
+  const { source, origin, located } = question
   const isLocal = source.peer === '' && !source.partition
   const caller = !isLocal
     ? undefined
     : origin
       ? gatewayOf(source.service, context)
-      : callerOf(source.service, destination, located?.mesh ? { ...context, names: [located.mesh.key] } : context, isByName)
+      : callerOf(question, located?.mesh ? { ...context, names: [located.mesh.key] } : context)
   return { ...sceneOf(context, peerings, enter), caller }
 }
 
@@ -99,6 +95,7 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
     importDecision: (caller, { service, peer }) => importDecision(tables.configEntries('imported-services').value, caller, service, peer),
     terms: (service, peer, caller) => termsText(tables.peering(peer).value?.terms, service, caller),
+    quotas: (service, peer, caller) => quotasText(tables.peering(peer).value?.terms, service, caller),
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
     unknownConsumers: service =>
       consumersIn(tables.configEntry('exported-services', tables.partitionName).value, service).filter(
@@ -233,7 +230,7 @@ function compiled(instance: CheckServiceNode, gather: typeof addSidecar, context
   return { plan: compile(byKey)!, resources }
 }
 
-function callerOf(service: string, destination: Question['destination'], context: SnapshotContext, isByName = false): WhyScene['caller'] {
+function callerOf({ source: { service }, destination, isByName, isEnvoy }: Question, context: SnapshotContext): WhyScene['caller'] {
   const { tables } = context
   const instances = tables.instances(service).value.length
   const sidecars = sidecarsOf(service, context)
@@ -241,17 +238,18 @@ function callerOf(service: string, destination: Question['destination'], context
   const proxies = sidecars.length > 0 ? sidecars : edgeGatewaysOf(service, context)
   const at = (proxy: CheckServiceNode) => upstreamAt(proxy, destination, context)
   // Prefer a sidecar that has the upstream.
-  // A pod that is not ready still makes calls.
+  // A sidecar still makes calls while its pod is not ready or its app is down, which the alias check reports.
   const isUp = (each: CheckServiceNode) =>
-    !isDown(servingStatus({ ...each, checks: each.checks.filter(({ checkId }) => checkId !== podCheck.checkId) }))
+    !isDown(servingStatus({ ...each, checks: each.checks.filter(({ checkId, type }) => checkId !== podCheck.checkId && type !== 'alias') }))
   const withIt = proxies.filter(each => at(each) !== undefined)
   const proxy = withIt.find(isUp) ?? withIt[0] ?? proxies.find(isUp) ?? proxies[0]
   if (proxy === undefined) return { missing: instances === 0 ? 'service' : 'sidecar' }
   const upstream = at(proxy)
+  const ofProxy = { ...context, isEnvoy: isEnvoy?.(proxy.node.node, proxy.service.id) }
   const own =
-    upstream !== undefined || hostWideOf(proxy)?.isCaptured ? (compiled(proxy, addSidecar, context).plan as SidecarPlan) : undefined
+    upstream !== undefined || hostWideOf(proxy)?.isCaptured ? (compiled(proxy, addSidecar, ofProxy).plan as SidecarPlan) : undefined
   const isDialled = upstream !== undefined || own?.names.has(names.of(destination).toLowerCase())
-  const plan = isDialled ? own : compiled(withUpstream(proxy, destination), addSidecar, context).plan
+  const plan = isDialled ? own : compiled(withUpstream(proxy, destination), addSidecar, ofProxy).plan
   const { id, modifyIndex } = proxy.service
   const facts: Omit<CallerFacts, 'plan'> = {
     instances,

@@ -49,7 +49,8 @@ export async function whyReport(call: Pick<Call, 'agent' | 'query' | 'caller' | 
   if (source.peer === '' && !source.partition && agent.tables.configEntry('api-gateway', source.service).value)
     caller.demand('mesh', 'read')
   const asked = query.get('url') === '' ? callQuestion(call, source) : urlQuestion(call, source)
-  const question = agent.snapshots.asRegistered(isUnregisteredImporter(asked, call.unfiltered) ? { ...asked, isByName: true } : asked)
+  const isByName = asked.isByName || isUnregisteredImporter(asked, call.unfiltered)
+  const question = agent.snapshots.asRegistered({ ...asked, isByName, isEnvoy: envoyTest(call) })
   const guestCertificateFailure = call.unfiltered.peering(source.peer).value?.guest && (await failingCertificate(call))
   const { incapableProxy } = sharingView(await sourceWithProxies(call, source.peer ? [question.destination.service] : []))
   const enter = (partition: string) => (token === undefined ? undefined : tablesShown({ agent, token }, partition))
@@ -81,6 +82,10 @@ function tablesShown(call: Pick<Call, 'agent' | 'token'>, partition: string): Ta
   return resolved === undefined || everythingRead().every(each => isGranted(resolved.authorizer, each)) ? there.tables : undefined
 }
 
+function envoyTest({ agent }: Pick<Call, 'agent'>) {
+  return (node: string, proxyId: string) => agent.traffic.reports.isEnvoy(proxyKey(node, proxyId))
+}
+
 type UrlCall = Pick<Call, 'agent' | 'query' | 'unfiltered'>
 
 function urlQuestion(call: UrlCall, source: ServiceName): Question {
@@ -103,7 +108,7 @@ function urlQuestion(call: UrlCall, source: ServiceName): Question {
     const dialled = {
       importedHost: imported && named.origin.host,
       isTls: isTls(call),
-      isEnvoy: (node: string, proxyId: string) => call.agent.traffic.reports.isEnvoy(proxyKey(node, proxyId)),
+      isEnvoy: envoyTest(call),
     }
     return { source, destination, request: requestOf(call, named.target), isByName: true, dialled }
   }
@@ -152,11 +157,19 @@ function isTls({ query }: UrlCall): boolean {
 }
 
 function callQuestion(call: Pick<Call, 'query' | 'unfiltered'>, source: ServiceName): Question {
-  const destination = nameOf(call, 'destination')
+  const given = nameOf(call, 'destination')
+  const isHost = given.peer === '' && !given.partition && call.unfiltered.instances(given.service).value.length === 0
+  const named = isHost ? parseMeshName(given.service) : undefined
+  const destination = named ?? given
   const peer = call.query.get('peer').toLowerCase()
   if (peer !== '' && destination.peer !== '' && destination.peer !== peer)
     throw badRequest('Two peers are named: drop ?peer=, or the @PEER of the destination')
-  const asked = { source, destination: { ...destination, peer: destination.peer || peer }, request: requestOf(call) }
+  const asked = {
+    source,
+    destination: { ...destination, peer: destination.peer || peer },
+    request: requestOf(call),
+    isByName: Boolean(named),
+  }
   if (source.peer !== '' && asked.destination.peer !== '') {
     throw badRequest('A call from one peer to another does not pass through this cluster: name one side without @PEER')
   }

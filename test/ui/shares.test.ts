@@ -78,7 +78,9 @@ t.test('a share is listed once, edited and renewed', { skip }, async t => {
   t.has(await row(), { ...terms, ExpiresAt }, 'the other terms stay')
 
   await share({ TTL: '1s' })
-  await seen(page, /^Expired \d+ \w+ \d{4}/)
+  await page.setViewportSize({ width: 390, height: 800 })
+  await seen(page.getByRole('table', { name: 'shares' }), 'Expired')
+  await seen(page.locator('[data-title=Expires]'), /^\d+ \w+ \d{4}/)
   await until('calls are refused', async () => (await status('/v2')) !== 200)
   faults.push(...(await inspect(page, 'shares-3-expired')))
   await press(page, 'Renew the share of api with web@east')

@@ -1,5 +1,5 @@
 /** The audit log, newest first. The agent filters it, so older records can be found by their kind and name. */
-import { actorText, changeLines, type AuditRecord } from '../../wire/views/audit.ts'
+import { actorText, changeLines, subjectText, type AuditRecord } from '../../wire/views/audit.ts'
 import { useView } from '../live/views.ts'
 import { Form, openDialog } from '../parts/dialog.tsx'
 import { DiffLines } from '../parts/diff-lines.tsx'
@@ -11,7 +11,7 @@ import { date, label } from '../text.ts'
 
 const limit = 150
 
-const titleOf = ({ Action, Kind, Name }: AuditRecord) => `${label(Action)} ${Kind} ${Name}`
+const titleOf = (record: AuditRecord) => `${label(record.Action)} ${subjectText(record)}`
 
 export function AuditPage({ get }: Route) {
   const view = useView('audit', { kind: get('kind'), name: get('of'), limit: String(limit) })

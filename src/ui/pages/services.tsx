@@ -64,7 +64,7 @@ export function ServicesPage() {
                 )
               }
               columns={[
-                { title: 'Service', class: 'quarter', sort: row => row.id, cell: row => <ServiceLink {...row} /> },
+                { title: 'Service', sort: row => row.id, cell: row => <ServiceLink {...row} /> },
                 { title: 'Health', class: 'narrow', sort: row => healthRank[row.status], cell: row => <Status of={row.status} /> },
                 {
                   title: 'Instances up',
@@ -86,7 +86,7 @@ export function ServicesPage() {
                 },
                 { title: 'Last 5 minutes', class: 'narrow widest-only', cell: row => <Sparkline of={row.rates?.history} /> },
                 { title: 'Kind', class: 'narrow widest-only', sort: kindText, cell: row => <span class="muted">{kindText(row)}</span> },
-                { title: 'Tags', class: 'wide-only', cell: row => <Tags tags={row.tags} /> },
+                { title: 'Tags', class: 'narrow wide-only', cell: row => <Tags tags={row.tags} /> },
               ]}
             />
           )}

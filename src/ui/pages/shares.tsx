@@ -48,12 +48,7 @@ function Terms(row: ShareRow) {
 }
 
 function Expiry(row: ShareRow) {
-  return (
-    <>
-      {isExpired(row) && <Status of="deny">Expired</Status>}{' '}
-      <span class="muted">{row.State === 'active' || isExpired(row) ? date(row.ExpiresAt) : '–'}</span>
-    </>
-  )
+  return <span class="muted">{row.State === 'active' || isExpired(row) ? date(row.ExpiresAt) : '–'}</span>
 }
 
 function Actions(row: ShareRow) {
@@ -128,7 +123,14 @@ export function SharesCard({ service, peer }: ServiceName) {
             id={idOf}
             empty={<Empty title={service ? 'Not shared with any partner' : `Nothing is shared with ${peer || 'partners'}`} />}
             columns={[
-              { title: 'Service', cell: row => <ServiceLink service={row.Service} peer="" /> },
+              {
+                title: 'Service',
+                cell: row => (
+                  <>
+                    {isExpired(row) && <Status of="deny">Expired</Status>} <ServiceLink service={row.Service} peer="" />
+                  </>
+                ),
+              },
               { title: 'Caller', cell: row => <CallerName {...row} /> },
               { title: 'Access', class: 'wide-only', cell: row => <Terms {...row} /> },
               { title: 'Expires', class: 'wide-only', cell: row => <Expiry {...row} /> },

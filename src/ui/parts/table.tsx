@@ -1,4 +1,4 @@
-/** Tables with search and sorting. A long table renders only the rows near the viewport, and limits each row to one line. */
+/** Tables with search and sorting. A long table renders only the rows near the viewport, and limits each row to one height. */
 import type { ComponentChildren } from 'preact'
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { useValue } from '../live/state.ts'
@@ -16,7 +16,7 @@ export interface Column<Row> {
   title: string
   cell: (row: Row) => ComponentChildren
   sort?: (row: Row) => string | number
-  /** The CSS classes of the column, such as `narrow`, `number` or `buttons`. A `wide-only` column is hidden on phones. */
+  /** The CSS classes of the column, such as `narrow`, `number` or `buttons`. On phones, a `wide-only` cell moves below the others, or is hidden in a long table. */
   class?: string
 }
 
@@ -80,7 +80,7 @@ export function Table<Row>({ name, rows, columns, sortBy, id, search, empty }: P
         <tbody ref={body}>
           <Gap rows={from} />
           {found.slice(from, to).map((row, i) => (
-            <TableRow key={id(row)} row={row} columns={columns} index={from + i + 2} />
+            <TableRow key={id(row)} row={row} columns={columns} index={from + i + 2} isLong={found.length > longFrom} />
           ))}
           <Gap rows={found.length - to} />
         </tbody>
@@ -103,17 +103,23 @@ function sortKey(value: string | number): string | number {
 }
 
 /** Rows are memoized, so that scrolling renders only the newly added ones. */
-function TableRow<Row>({ row, columns, index }: { row: Row; columns: Column<Row>[]; index: number }) {
+function TableRow<Row>({ row, columns, index, isLong }: { row: Row; columns: Column<Row>[]; index: number; isLong: boolean }) {
   return useMemo(
     () => (
       <tr aria-rowindex={index}>
         {columns.map(column => (
-          <td class={column.class}>{column.cell(row)}</td>
+          <td class={column.class} data-title={column.title}>
+            {isLong ? <div onPointerEnter={titleIfCut}>{column.cell(row)}</div> : column.cell(row)}
+          </td>
         ))}
       </tr>
     ),
-    [row, columns, index],
+    [row, columns, index, isLong],
   )
+}
+
+function titleIfCut({ currentTarget: cell }: { currentTarget: HTMLElement }): void {
+  cell.title = cell.scrollWidth > cell.clientWidth || cell.scrollHeight > cell.clientHeight ? cell.innerText : ''
 }
 
 function Gap({ rows }: { rows: number }) {

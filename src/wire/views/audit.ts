@@ -64,6 +64,13 @@ export interface AuditRecord {
 const anonymousAccessorId = '00000000-0000-0000-0000-000000000002'
 const anonymous = 'a client without an ACL token'
 
+/** Names the changed object. A token's name is only its id, so its description follows. */
+export function subjectText({ Kind, Name, Before, After }: AuditRecord): string {
+  const value = After ?? Before
+  const description = ['token', 'login', 'join-token'].includes(Kind) && isRecord(value) && value['Description']
+  return `${Kind} ${Name}${typeof description === 'string' && description !== '' ? ` (${description})` : ''}`
+}
+
 export function actorText(actor: AuditActor): string {
   const { ClaimedUser: user, ClaimedFile: file } = actor
   return `${verifiedText(actor)}${user ? `, claiming to be the user ${user}` : ''}${file ? `, applying ${JSON.stringify(file)}` : ''}`

@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
-import { actorText, auditPath, changeLines, type AuditRecord } from '../../../wire/views/audit.ts'
+import { actorText, auditPath, changeLines, subjectText, type AuditRecord } from '../../../wire/views/audit.ts'
 import { agentCommand, checkFormat, say, wholeNumber, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { printNotes } from '../../known-names.ts'
@@ -36,13 +36,12 @@ export function registerAudit(program: Command, context: CliContext): void {
 }
 
 function linesOf(record: AuditRecord): string[] {
-  const { Time, Operation, Action, Kind, Name, Actor } = record
+  const { Time, Operation, Action, Actor } = record
   const head = [
     Time.replace(/\.\d+/, ''),
     Operation && `${Operation}:`,
     Action,
-    Kind,
-    Name,
+    subjectText(record),
     `by ${actorText(Actor)}`,
     Actor.From && `from ${Actor.From}`,
   ]

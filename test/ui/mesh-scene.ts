@@ -12,11 +12,14 @@ import { uiSettings } from './browser.ts'
 export async function startMeshScene(teardown: (end: () => unknown) => void) {
   const [east, west] = await Promise.all([ClusterProcess.start('east', uiSettings), ClusterProcess.start('west', uiSettings)])
   teardown(() => Promise.all([east.stop(), west.stop()]))
-  /** How long the apps take. */
-  const faults = { delayMs: 0 }
+  /** How long the apps take, and the cluster whose app answers 503. */
+  const faults = { delayMs: 0, failing: '' }
   const [toWest, toApi, gatewayPort] = (await freePorts(3)) as [number, number, number]
   for (const cluster of [east, west]) {
-    const app = createServer((_, response) => setTimeout(() => response.end(cluster.datacenter), faults.delayMs)).listen(0, '127.0.0.1')
+    const app = createServer((_, response) => {
+      response.statusCode = faults.failing === cluster.datacenter ? 503 : 200
+      setTimeout(() => response.end(cluster.datacenter), faults.delayMs)
+    }).listen(0, '127.0.0.1')
     teardown(() => app.close().closeAllConnections())
     await once(app, 'listening')
     await cluster.api('PUT', '/v1/agent/service/register', {

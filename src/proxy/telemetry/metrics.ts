@@ -350,7 +350,9 @@ export class ProxyMetrics {
 
   subsetCalls(upstream: string, { service, peer, subset = '' }: UpstreamResource): ServedTallies {
     return this.#subsets.getOrInsertComputed([upstream, peer, service, subset].join('\0'), () => ({
-      ...reportedTallies(cls => this.#tally('isthmus_proxy_subset_requests_total', { upstream, peer, target: service, subset, class: cls })),
+      ...reportedTallies(cls =>
+        this.#tally('isthmus_proxy_subset_requests_total', { upstream, peer, target: service, subset, class: cls }),
+      ),
       upstream,
       target: { service, peer },
       subset,

@@ -66,8 +66,9 @@ function Picture({ nodes, edges, room }: MeshView & { room: number }) {
     <div class="mesh" tabIndex={0} role="group" aria-label="Graph of the mesh">
       <div style={{ width: `${width}px`, height: `${height}px`, zoom: String(Math.min(1, room / width)) }}>
         <svg class="edges" aria-hidden="true">
-          {edges.map(({ calls, errors }, i) => (
+          {edges.map(({ from, to, calls, errors }, i) => (
             <path
+              data-edge={`${from} > ${to}`}
               class={errors > 0 ? 'bad' : calls > 0 ? 'good' : 'neutral'}
               d={paths[i]}
               stroke-width={1.2 + Math.min(3, Math.log10(1 + calls))}

@@ -144,9 +144,11 @@ function NeighbourBox({ other, source, destination, served, called, denied }: Li
     <>
       <span class="line apart">
         {other === source && other.peer ? <Name {...other} /> : <ServiceLink {...other} />}
-        {verdict && <Status of={verdict} targets={[nameText(other), ...targets]}>
-          {other.isPerRequest && verdict === 'depends' ? 'Per request' : undefined}
-        </Status>}
+        {verdict && (
+          <Status of={verdict} targets={[nameText(other), ...targets]}>
+            {other.isPerRequest && verdict === 'depends' ? 'Per request' : undefined}
+          </Status>
+        )}
       </span>
       {other.gateway && (
         <span class="hint">

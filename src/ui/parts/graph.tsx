@@ -34,7 +34,13 @@ export function Graph({ columns, edges }: { columns: GraphColumn[]; edges: Edge[
     <div class="graph" ref={frame}>
       <svg class="edges" aria-hidden="true">
         {edges.map(({ from, to, tone, isDashed, share = 0 }, i) => (
-          <path data-edge={`${from} > ${to}`} class={tone} d={paths[i]} stroke-width={1.5 + 2.5 * share} stroke-dasharray={isDashed ? '4 5' : undefined} />
+          <path
+            data-edge={`${from} > ${to}`}
+            class={tone}
+            d={paths[i]}
+            stroke-width={1.5 + 2.5 * share}
+            stroke-dasharray={isDashed ? '4 5' : undefined}
+          />
         ))}
       </svg>
       {columns.map(({ title, boxes }) => (

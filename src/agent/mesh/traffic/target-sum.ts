@@ -18,8 +18,7 @@ export class TargetSum {
   /** The left targets and ejected instances, each with the earliest trial of any proxy. */
   readonly avoided = new Map<string, AvoidedTarget>()
 
-  add(
-counts: UpstreamCounts, report: Pick<TrafficReport, 'windowMs' | 'boundsMs'>): void {
+  add(counts: UpstreamCounts, report: Pick<TrafficReport, 'windowMs' | 'boundsMs'>): void {
     const { target, deniedBy = [], failovers = [], servedBy = [], subsets = [], avoided = [] } = counts
     this.direct.add(servedBy.reduce(without, counts), report)
     this.only ??= target

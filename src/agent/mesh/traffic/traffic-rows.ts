@@ -33,15 +33,7 @@ import { closedUpstreams, type ClosedUpstream } from './closed-upstreams.ts'
 import { explainUnreached } from './failure-causes.ts'
 import { knownProxies, type Heard } from './known-proxies.ts'
 import { RateSum, rounded, type Failures } from './rate-sum.ts'
-import {
-  gatewaysOf,
-  isAppDown,
-  isProxyDown,
-  appFaultOf,
-  unreadyPod,
-  isUnusedApp,
-  type AppFault,
-} from './registered-proxies.ts'
+import { gatewaysOf, isAppDown, isProxyDown, appFaultOf, unreadyPod, isUnusedApp, type AppFault } from './registered-proxies.ts'
 import { TargetSum } from './target-sum.ts'
 import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
 

@@ -5,6 +5,8 @@
 
 export const lastResortLimits = { returnMs: 30_000 } as const
 
+export const ranks = { regular: 0, returning: 1, lastResort: 2 } as const
+
 /** A denial is a decision, so a target that denies its own calls keeps them. It only takes none from the other last resorts. */
 export function givesUpOwnCalls(cause: string | undefined): boolean {
   return cause !== undefined && cause !== 'denies'
@@ -25,11 +27,11 @@ export class LastResort {
     return this.#cause === undefined ? this.#returningSinceMs !== undefined : givesUpOwnCalls(this.#cause)
   }
 
-  /** True if a call should go to another target. Calls with a lower `point` in [0, 1) return first. */
-  appliesTo(point: number, nowMs: number): boolean {
-    if (this.#cause !== undefined) return true
+  /** A call prefers the target with the lowest rank. Calls with a lower `point` in [0, 1) return first. */
+  rankFor(point: number, nowMs: number): number {
+    if (this.#cause !== undefined) return ranks.lastResort
     const returned = (nowMs - (this.#returningSinceMs ?? -Infinity)) / lastResortLimits.returnMs
     if (returned >= 1) this.#returningSinceMs = undefined
-    return point >= returned
+    return point < returned ? ranks.regular : ranks.returning
   }
 }

@@ -55,7 +55,8 @@ export class CallMoves {
 
   /** Returns the target for the first attempt of a call, or undefined if the call stays at its home. */
   place(call: RoutedCall, nowMs: number): Candidate | undefined {
-    const relief = this.#leavesLastResort(call, nowMs) ? choose(lastResort, this.#regular(call, nowMs), call, nowMs) : undefined
+    const preferred = this.#preferredToHome(call, nowMs)
+    const relief = preferred && choose(lastResort, preferred, call, nowMs)
     if (relief) return relief
     const home = this.#homeOf(call.configured)
     return home.keptWithoutTrials === 1 ? undefined : choose(home, this.#candidates(call), call, nowMs)
@@ -89,20 +90,21 @@ export class CallMoves {
   /** If most calls of a leg leave their home, returns where they go, and the left targets that they pass over. */
   detour(configured: Leg): { to: Candidate; left: Candidate[] } | undefined {
     const [call, nowMs] = [{ configured, admits: () => true, point: firstToMove }, performance.now()]
-    const relief = this.#leavesLastResort(call, nowMs) ? detourFrom(lastResort, this.#regular(call, nowMs)) : undefined
+    const preferred = this.#preferredToHome(call, nowMs)
+    const relief = preferred && detourFrom(lastResort, preferred)
     const home = this.#homeOf(configured)
     return relief ?? (home.isLeft ? detourFrom(home, this.#candidates(call)) : undefined)
   }
 
-  #leavesLastResort(call: Omit<RoutedCall, 'isRepeatable'>, nowMs: number): boolean {
+  /** If the home of a call is a last resort, lists the candidates with a lower rank. */
+  #preferredToHome(call: Omit<RoutedCall, 'isRepeatable'>, nowMs: number): Candidate[] | undefined {
     const { resolver } = call.configured
     const home = this.#resolvers.target(resolver)
-    return home?.lastResort.isActive === true && !this.#isDenied(resolver) && home.lastResort.appliesTo(call.point, nowMs)
-  }
-
-  /** Lists the candidates that are no last resort for the call. */
-  #regular(call: Omit<RoutedCall, 'isRepeatable'>, nowMs: number): Candidate[] {
-    return this.#candidates(call).filter(({ upstream }) => !upstream.lastResort.appliesTo(call.point, nowMs))
+    if (home?.lastResort.isActive !== true || this.#isDenied(resolver)) return undefined
+    const rankAt = (upstream: Upstream) => upstream.lastResort.rankFor(call.point, nowMs)
+    return this.#candidates(call)
+      .filter(({ upstream }) => rankAt(upstream) < rankAt(home))
+      .sort((a, b) => rankAt(a.upstream) - rankAt(b.upstream))
   }
 
   #homeOf({ split, resolver }: Leg): TargetHealth {

@@ -8,6 +8,7 @@ import type { TargetHealth } from '../../mesh/balance/target-health.ts'
 import { targetName } from '../../mesh/explain/why-route.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import { shown } from '../../mesh/names/service-name.ts'
+import { ranks } from '../../mesh/balance/last-resort.ts'
 import { isDenial, type ChainPlan } from '../../mesh/plan/plan.ts'
 import { avoidanceCauses } from '../../mesh/failures/avoidance.ts'
 import { chooseSplit, legsOf, route, type ResolverPlan } from '../../mesh/routing/routing.ts'
@@ -102,7 +103,8 @@ export class ChainRouter implements Router, ResolverTargets, Watched {
     const { targets = [] } = this.#resolvers.get(plan.name) ?? {}
     const open = targets.filter((each): each is Upstream => each?.reaches === true && !tried.has(each))
     const [point, nowMs] = [Math.random(), performance.now()]
-    return open.find(each => !isDenial(each.plan) && !each.lastResort.appliesTo(point, nowMs)) ?? home ?? open[0]
+    const withRank = (rank: number) => open.find(each => !isDenial(each.plan) && each.lastResort.rankFor(point, nowMs) === rank)
+    return withRank(ranks.regular) ?? withRank(ranks.returning) ?? home ?? open[0]
   }
 
   close(): void {

@@ -1,7 +1,7 @@
 // A caller uses a drained target only if no other one serves the call. The proxy and its servers are real.
 import type { ServerResponse } from 'node:http'
 import t, { type Test } from 'tap'
-import { LastResort, lastResortLimits } from '../../../src/mesh/balance/last-resort.ts'
+import { LastResort, lastResortLimits, ranks } from '../../../src/mesh/balance/last-resort.ts'
 import { listening, startChainScene, subsets, type ChainScene } from '../../support/scenes/chain-scene.ts'
 import { call, until } from '../../support/scenes/proxy-scene.ts'
 
@@ -44,6 +44,13 @@ t.test('calls stay if the other target is a last resort, too', async t => {
   }
 })
 
+t.test('a target whose drain has just ended takes all calls of a drained one', async t => {
+  const { ask, askAll, tell } = await start(t, failover, { v1: 'drained', v2: 'drained' })
+  tell(failover, { v1: 'drained' })
+  await until(async () => (await ask()) === 'v2')
+  t.strictSame(new Set(await askAll(30)), new Set(['v2']))
+})
+
 t.test('a target that denies the caller keeps its own calls', async t => {
   const { askAll } = await start(t, failover, { v1: 'denies' })
   t.strictSame(new Set(await askAll(10)), new Set(['v1']))
@@ -66,7 +73,7 @@ t.test('calls return gradually after a drain, and at once after a stop', async t
     const target = new LastResort()
     target.update(cause, 0)
     target.update(undefined, 1000)
-    return Array.from({ length: 100 }, (_, i) => i / 100).filter(point => !target.appliesTo(point, 1000 + afterMs)).length
+    return Array.from({ length: 100 }, (_, i) => i / 100).filter(point => target.rankFor(point, 1000 + afterMs) === ranks.regular).length
   }
   t.equal(returned('drained', 0), 0, 'none at the end of the drain')
   t.equal(returned('drained', lastResortLimits.returnMs / 4), 25, 'a quarter after a quarter of the time')

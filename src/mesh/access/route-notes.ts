@@ -66,7 +66,8 @@ function* notesOfRoute(access: NameAccess, route: RouteAccess, context: NoteCont
   const { target, isFailover, atTarget } = route
   if (source === undefined || own.requests === 'none') return
   const [calls, to] = [`calls of ${callerText(caller)} to ${name}`, targetText(target, context)]
-  if (target !== '' && !context.mayRead(target)) return
+  // A partner's calls never fail over to another cluster, so such a target is only for local callers.
+  if (target === '' ? isFailover : !context.mayRead(target)) return
   if (!route.isOpen || !isReachable(access, target, context)) {
     const flags = atTarget?.source?.name === caller.name ? undefined : sameTerms(source, route)
     const text = `${calls} ${isFailover ? `do not fail over to ${to}` : `are refused if they are routed to ${to}`}`

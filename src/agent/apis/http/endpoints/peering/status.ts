@@ -49,6 +49,8 @@ export async function readStatus(call: StatusCall): Promise<Status> {
   const hasHostWideNames = unfiltered.gateways().value.some(({ node }) => node.meta?.[hostWideMeta])
   const names = new Set([...unfiltered.peerings().value.map(each => each.name), ...shares.keys(), ...imports.keys()])
   names.delete('*')
+  // Entries that all members of a group share also name this cluster.
+  if (!unfiltered.peering(agent.config.datacenter).value) names.delete(agent.config.datacenter)
 
   const partner = async (name: string): Promise<PartnerStatus> => {
     const peering = agent.peerings.read(name).value

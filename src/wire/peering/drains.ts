@@ -28,7 +28,7 @@ export interface DrainedService {
   IsTcp: boolean
   /** The targets that take over the calls of this cluster's callers. */
   MovesTo: string[]
-  /** The called names that lead to this service, and have no other healthy target. */
+  /** The called names and subsets that lead to this service, and have no other healthy target. */
   StaysFor: string[]
   /** The partners to which the service is exported. Their own entries decide whether their calls have another target. */
   Peers: { Peer: string; Obstacle?: string | undefined }[]
@@ -36,14 +36,14 @@ export interface DrainedService {
 
 /** The calls of one caller that still reach a drained service. */
 export interface RemainingCalls {
-  /** Empty if the calls cannot be measured. */
+  /** Empty if the calls come from outside the mesh, or cannot be measured. */
   Caller: string
   Service: string
   /** Requests and new TCP connections per second, over the last 10 s. */
   Rate: number
   /** In-flight requests and open TCP connections. */
   Open: number
-  Reason: 'no-alternative' | 'open-connection' | 'consul' | 'envoy' | 'guest' | 'other-release' | 'unmeasured'
+  Reason: 'no-alternative' | 'open-connection' | 'consul' | 'envoy' | 'guest' | 'edge' | 'other-release' | 'unmeasured'
   Text: string
 }
 

@@ -155,7 +155,9 @@ await t.test('status, why, the metrics and the audit log show the drain', async 
   t.match((await west.cli('status')).stdout, /a drain moves calls away from this cluster.*isthmus drain --end/s)
   t.match((await east.cli('why', 'web', 'api')).stdout, /last resort: api@west \(it is drained\)\n.*uses api@north/s, "also a peer's")
   t.match((await west.api('GET', '/v1/agent/metrics?format=prometheus')).text, /^isthmus_drained\{peer="",service="\*".*\} 1$/m)
+  t.match((await west.cli('audit', 'drain')).stdout, /drain/)
   t.match((await west.api('GET', '/v1/isthmus/audit?kind=drain')).text, /"Operation": ?"drain"/)
+  t.match((await west.cli('drain', '--peer', 'north', '--dry-run')).stdout, /api@north +stays/, 'a second drain allows for the first')
 })
 
 await t.test('the drain survives a restart of all processes, and its end returns the calls', async t => {

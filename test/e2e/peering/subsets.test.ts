@@ -198,6 +198,20 @@ await t.test('a member without the subset serves its calls as the last resort', 
   await t.resolves(untilOnly(east, 'v2@west'), 'west gives it a weight again')
 })
 
+await t.test('a drained member keeps a version that only it runs, until that version stops', async t => {
+  t.match(await run(west, 'drain', '--dry-run'), /stays: this cluster's calls to api \(v2\)/, 'the dry run names the version')
+  await north.api('PUT', '/v1/isthmus/drains', {})
+  await write(west, splitter(0))
+  await t.resolves(untilOnly(east, 'v1@west'), 'of the members without it, the drained one comes last')
+  await run(north, 'drain', '--end')
+  await write(west, splitter(5))
+  await untilOnly(east, 'v2@west')
+})
+
+await t.test('entries that all members share cause no warning and no partner of their own', async t => {
+  t.notMatch(await run(west, 'status'), /fail over to another cluster|no peering/)
+})
+
 await t.test("only a member of the exporter's group can choose a subset, and only in its handshake", async t => {
   const { CertPEM: cert, PrivateKeyPEM: key } = (await east.api('GET', '/v1/agent/connect/ca/leaf/web')).json as Record<string, string>
   const [{ Service }] = (await east.api('GET', '/v1/health/connect/api?peer=west')).json as any

@@ -16,7 +16,7 @@ export function markLastResorts(
 ): void {
   if (resources.size < 2) return
   for (const [id, resource] of resources) {
-    const lastResort = causeOf(resource, builder, context)
+    const lastResort = resource.lastResort ?? causeOf(resource, builder, context)
     if (lastResort) resources.set(id, { ...resource, lastResort })
   }
   if (proxy.kind === 'mesh-gateway' || !resources.values().some(each => each.lastResort)) return

@@ -9,6 +9,7 @@ import { isDrained, type DrainScope } from '../../../mesh/routing/drain.ts'
 import { consumersIn, isOwnTarget } from '../../../mesh/routing/exported.ts'
 import { compileRouting, legsOf } from '../../../mesh/routing/routing.ts'
 import type { DrainedService } from '../../../wire/peering/drains.ts'
+import { subsetsAt } from '../../mesh/snapshots/kept-subsets.ts'
 import { peerProtocol } from '../../mesh/snapshots/upstreams.ts'
 import { lastResortOf } from '../../state/catalog/drains.ts'
 import { subsetEndpoints, wanEndpoints } from '../../state/catalog/endpoints.ts'
@@ -40,15 +41,17 @@ export function effectsOf(scope: DrainScope, { tables, ...place }: Cluster): Dra
     const { chain } = compiled
     const rowAt = (id: string) => (isAt(chain.targets[id]!, peer, chain) ? rows.get(nameKey(chain.targets[id]!.service)) : undefined)
     const isUp = (id: string) => isHealthy(chain.targets[id]!, chain, tables)
-    const takesCalls = (id: string) => isUp(id) && !rowAt(id) && !isLastResort(chain.targets[id]!, chain, tables)
     for (const { split, resolver } of legsOf(compileRouting(chain, []))) {
-      const home = resolver.targets.find(isUp)
+      const subset = chain.targets[resolver.targets[0] ?? '']?.serviceSubset
+      const takesCalls = (id: string) =>
+        isUp(id) && !rowAt(id) && !isLastResort(chain.targets[id]!, chain, tables) && !lacks(subset, chain.targets[id]!, tables)
+      const home = resolver.targets.find(id => (rowAt(id) ? isUp(id) : takesCalls(id))) ?? resolver.targets.find(isUp)
       const row = home === undefined || split?.weight === 0 ? undefined : rowAt(home)
       if (row === undefined) continue
       const failover = resolver.targets.find(takesCalls)
       const others = failover ? [failover] : (split?.fallbacks ?? []).flatMap(each => each.resolver.targets.find(takesCalls) ?? [])
       row.MovesTo = [...new Set([...row.MovesTo, ...others.map(id => targetName(chain, id))])]
-      if (others.length === 0 && !row.StaysFor.includes(called)) row.StaysFor.push(called)
+      if (others.length === 0) row.StaysFor = [...new Set([...row.StaysFor, subset ? `${called} (${subset})` : called])]
     }
   }
   return [...rows.values()].sort((a, b) => compareText(a.Service, b.Service))
@@ -84,6 +87,10 @@ function isHealthy(target: ChainTarget, chain: DiscoveryChain, tables: Tables): 
     return isDownAtPeer(own.instances(target.service, peer).value, proxies) ? undefined : wanEndpoints(proxies)
   })
   return found?.endpoints.some(each => each.healthy) === true
+}
+
+function lacks(subset: string | undefined, { peer, service }: ChainTarget, tables: Tables): boolean {
+  return Boolean(subset && peer && subsetsAt(peer.toLowerCase(), service, tables, new ReadSet()).lacking.includes(subset))
 }
 
 function isLastResort(target: ChainTarget, chain: DiscoveryChain, tables: Tables): boolean {

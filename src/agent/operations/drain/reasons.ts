@@ -11,8 +11,9 @@ export const reasonTexts: Readonly<Record<Reason, string>> = {
   consul: 'Consul does not follow drains',
   envoy: 'Envoy does not follow drains',
   guest: 'a guest has no other target',
+  edge: 'clients outside the mesh still call this gateway',
   'other-release': 'it runs another release of isthmus, which may not follow drains',
-  unmeasured: 'a proxy sends no traffic reports, so these calls cannot be measured',
+  unmeasured: 'an Envoy or a native app sends no traffic reports, so these calls cannot be measured',
 }
 
 /** Returns why a partner's callers may not follow a drain. */

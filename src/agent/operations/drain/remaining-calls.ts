@@ -5,6 +5,7 @@
 import { compareText } from '../../../lib/collections/order.ts'
 import { isSameName, shown } from '../../../mesh/names/service-name.ts'
 import { isDrained, type DrainScope } from '../../../mesh/routing/drain.ts'
+import { isEdgeKind } from '../../../mesh/snapshot/edge-listener.ts'
 import type { DrainCalls, RemainingCalls } from '../../../wire/peering/drains.ts'
 import { proxyKey, type Counts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 import { isOutdated, isXdsClient, streamCapabilities, type Capabilities } from '../../../wire/snapshots/proxy-capabilities.ts'
@@ -12,32 +13,36 @@ import { knownProxies } from '../../mesh/traffic/known-proxies.ts'
 import { rounded } from '../../mesh/traffic/rate-sum.ts'
 import { isProxyDown } from '../../mesh/traffic/registered-proxies.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
+import { isTerminating } from '../../state/catalog/entries/linked-services.ts'
+import { drainableServices } from './effects.ts'
 import { obstacleOf, reasonTexts, type Reason } from './reasons.ts'
 
 /** A running sidecar, or a gateway that makes or serves calls as one does. */
 interface Proxy {
   service: string
+  isEdge: boolean
   reports: TrafficReport[]
   streams: Capabilities[]
 }
 
-/** `caller` is absent for calls that cannot be measured. */
+/** `caller` is absent for calls from outside the mesh, and for calls that cannot be measured. */
 export interface Flow {
   caller?: Target
   target: Target
   rate: number
   open: number
+  isFromOutside?: boolean
 }
 
 /** The flows that are not visible to the reader are added up in one row, so that the cluster never looks idle to a restricted token. */
 export function remainingCalls(scope: DrainScope, scene: TrafficScene, isVisible: (flow: Flow) => boolean): DrainCalls {
   const proxies = runningProxies(scene)
-  const flows = proxies.flatMap(proxy => (scope.peer === '' ? inboundFlows(proxy) : outboundFlows(proxy, scope.peer)))
-  const remaining = flows.filter(({ target }) => target.service === '*' || isDrained(scope, target.service))
+  const remaining = scope.peer === '' ? flowsToCluster(scope, proxies, scene) : flowsToPeer(scope, proxies)
   const byEnds = Map.groupBy(remaining, flow => (isVisible(flow) ? `${flow.caller && shown(flow.caller)} ${shown(flow.target)}` : ''))
   const Calls = Array.from(byEnds, ([ends, all]): RemainingCalls => {
-    const [{ caller, target }] = all as [Flow]
-    const sum = { caller, target, rate: all.reduce((rate, each) => rate + each.rate, 0), open: all.reduce((n, each) => n + each.open, 0) }
+    const [first] = all as [Flow]
+    const { caller, target } = first
+    const sum = { ...first, rate: all.reduce((rate, each) => rate + each.rate, 0), open: all.reduce((n, each) => n + each.open, 0) }
     const Reason = reasonOf(sum, proxies, scene)
     const [Caller, Service] =
       ends === '' ? ['(hidden)', '(hidden)'] : [caller ? shown({ ...caller, service: caller.service || '*' }) : '', shown(target)]
@@ -54,21 +59,51 @@ function runningProxies(scene: TrafficScene): Proxy[] {
   return knownProxies(scene).flatMap(({ names: { node, proxyId, service, kind }, instance, heard }) => {
     const streams = capabilities.get(proxyKey(node, proxyId)) ?? []
     const runs = streams.length > 0 || (instance && !isProxyDown(instance))
-    return kind === 'sidecar' && runs ? { service, streams, reports: Array.from(heard?.reports.values() ?? [], each => each.report) } : []
+    const reports = Array.from(heard?.reports.values() ?? [], each => each.report)
+    return kind === 'sidecar' && runs ? { service, isEdge: isEdgeKind(instance?.service.kind), streams, reports } : []
   })
+}
+
+/** A terminating gateway reports its callers for all of its services together, so it counts if it serves a drained one. */
+function flowsToCluster(scope: DrainScope, proxies: readonly Proxy[], { tables }: TrafficScene): Flow[] {
+  const instances = (scope.services ?? drainableServices('', tables)).flatMap(name => tables.connectInstances(name).value)
+  const gateways = instances.filter(isTerminating).map(each => each.service.service)
+  const withGateways = { peer: '', services: scope.services?.concat(gateways) }
+  const natives = instances.filter(each => each.service.connect.native && !isProxyDown(each))
+  return [
+    ...proxies.filter(each => isDrained(withGateways, each.service)).flatMap(inboundFlows),
+    ...natives.map(({ service }) => unmeasured(service.service)),
+  ]
+}
+
+function flowsToPeer(scope: DrainScope, proxies: readonly Proxy[]): Flow[] {
+  const flows = proxies.flatMap(proxy => outboundFlows(proxy, scope.peer))
+  return flows.filter(({ target }) => target.service === '*' || isDrained(scope, target.service))
+}
+
+function unmeasured(service: string): Flow {
+  return { target: { service, peer: '' }, rate: 0, open: 0 }
 }
 
 function rateOf({ requests, connections }: Counts, { windowMs }: TrafficReport): number {
   return ((requests || connections) * 1000) / windowMs
 }
 
-function inboundFlows({ service, reports }: Proxy): Flow[] {
+function inboundFlows({ service, isEdge, reports }: Proxy): Flow[] {
   const target = { service, peer: '' }
-  if (reports.length === 0) return [{ target, rate: 0, open: 0 }]
+  if (reports.length === 0) return [unmeasured(service)]
+  if (isEdge) return reports.flatMap(report => outsideFlows(report, target))
   return reports.flatMap(report => [
     ...(report.callers ?? []).map(caller => ({ caller, target, rate: rateOf(caller, report), open: 0 })).filter(each => each.rate > 0),
     ...(report.open ?? []).filter(each => each.side === 'caller').map(caller => ({ caller, target, rate: 0, open: caller.count })),
   ])
+}
+
+/** The calls of an edge gateway may have moved to a peer, but they still need the gateway in this cluster. */
+function outsideFlows(report: TrafficReport, target: Target): Flow[] {
+  const rate = report.upstreams.reduce((sum, each) => sum + rateOf(each, report), 0)
+  const open = (report.open ?? []).reduce((sum, each) => sum + (each.side === 'upstream' ? each.count : 0), 0)
+  return rate + open > 0 ? [{ target, rate, open, isFromOutside: true }] : []
 }
 
 function outboundFlows({ service, reports }: Proxy, peer: string): Flow[] {
@@ -83,8 +118,8 @@ function outboundFlows({ service, reports }: Proxy, peer: string): Flow[] {
   return flows.filter(each => isSameName(each.target.peer, peer) && each.rate + each.open > 0)
 }
 
-function reasonOf({ caller, rate, open }: Flow, proxies: readonly Proxy[], { tables }: TrafficScene): Reason {
-  if (caller === undefined) return 'unmeasured'
+function reasonOf({ caller, rate, open, isFromOutside }: Flow, proxies: readonly Proxy[], { tables }: TrafficScene): Reason {
+  if (caller === undefined) return isFromOutside ? 'edge' : 'unmeasured'
   if (rate === 0 && open > 0) return 'open-connection'
   const peering = caller.peer === '' ? undefined : tables.peering(caller.peer).value
   if (peering) return obstacleOf(peering) ?? 'no-alternative'

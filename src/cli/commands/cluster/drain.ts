@@ -64,7 +64,14 @@ async function drain(call: AgentCall<DrainFlags>, scope: DrainScope): Promise<vo
   const IsIdle = IsComplete && Calls.length === 0
   if (isJson) say(context, JSON.stringify({ Services, IsIdle, Calls }, undefined, 2))
   if (IsIdle) return void print(`Idle: no call has reached ${drainSubject(scope)}${scope.peer && ' from here'} for 10 s, and none is open.`)
-  const rows = Calls.map(each => [each.Caller || '?', each.Service, `${each.Rate}`, `${each.Open}`, each.Text])
+  // Before all reports have arrived, a proxy without one may still send it.
+  const rows = Calls.filter(each => IsComplete || each.Reason !== 'unmeasured').map(each => [
+    each.Caller || '?',
+    each.Service,
+    `${each.Rate}`,
+    `${each.Open}`,
+    each.Text,
+  ])
   if (rows.length > 0) print(`\n${table([['CALLER', 'SERVICE', 'CALLS/S', 'OPEN', 'WHY'], ...rows])}`)
   const cause = rows.length > 0 ? 'Calls remain' : 'Not all proxies and servers have reported'
   throw new UserError(`${cause}. The drain stays in effect; repeat the command to wait longer.`, callsRemain)

@@ -30,12 +30,16 @@ function requestOf(call: Call): { scope: DrainScope; isDryRun: boolean } {
   return { scope, isDryRun: dryRun }
 }
 
+const serviceKinds = ['service-defaults', 'service-resolver', 'service-intentions'] as const
+
 /** Refuses a mistyped name, because its drain would look idle at once. */
 function checkNames({ peer, services = [] }: DrainScope, { unfiltered: tables }: Call): void {
   if (peer !== '' && !tables.peering(peer).value)
     throw new MeshError('not-found', `there is no peer ${JSON.stringify(peer)}; "isthmus peering list" shows the names`)
   const known = drainableServices(peer, tables)
-  const unknown = services.find(name => !known.some(each => isSameName(each, name)))
+  // A service that has stopped can be drained, so that it gets no calls when it starts.
+  const hasEntry = (name: string) => peer === '' && serviceKinds.some(kind => tables.configEntry(kind, name).value)
+  const unknown = services.find(name => !known.some(each => isSameName(each, name)) && !hasEntry(name))
   if (unknown !== undefined)
     throw new MeshError(
       'not-found',

@@ -4,6 +4,7 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { silentLogger, startGateway, startSidecar } from '../../src/index.ts'
+import { keepsSubsetsMeta } from '../../src/mesh/routing/offered-subsets.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess } from '../support/processes.ts'
 import { registerWeb } from '../support/scenes/two-clusters.ts'
@@ -38,6 +39,7 @@ export async function startMeshScene(teardown: (end: () => unknown) => void) {
     Name: 'mesh-gateway',
     Address: '127.0.0.1',
     Port: gatewayPort,
+    Meta: { [keepsSubsetsMeta]: 'true' },
     Check,
   })
   const of = ({ ports }: ClusterProcess, proxyId: string) => ({

@@ -14,13 +14,14 @@ if (skip) throw new Error('Screenshots need chromium in the PATH')
 
 /** The upstreams of each service, by cluster. */
 const clusters = {
-  shop: { web: ['catalog', 'orders'], catalog: [], orders: ['payments@bank'] },
+  shop: { web: ['catalog', 'orders'], catalog: [], 'catalog-v2': [], orders: ['payments@bank'] },
   bank: { payments: [] },
   courier: { tracking: ['orders@shop'] },
 }
 const pages = [
   { name: 'mesh', path: 'mesh', height: 402 },
   { name: 'service', path: 'service?name=orders', height: 800 },
+  { name: 'routing', path: 'service?name=catalog&tab=Routing', height: 520 },
 ]
 
 const directory = mkdtempSync(join(tmpdir(), 'isthmus-screenshots-'))
@@ -71,6 +72,8 @@ for (const [cluster, Name, Peer, caller] of [
   await api(cluster, 'PUT', 'config', { Kind: 'exported-services', Name: 'default', Services: [{ Name, Consumers: [{ Peer }] }] })
   await api(cluster, 'PUT', 'config', { Kind: 'service-intentions', Name, Sources: [{ Name: caller, Peer, Action: 'allow' }] })
 }
+const Splits = [{ Weight: 80 }, { Weight: 20, Service: 'catalog-v2' }]
+await api('shop', 'PUT', 'config', { Kind: 'service-splitter', Name: 'catalog', Splits })
 await Promise.all(proxies.map(proxy => proxy.serving()))
 const call = async port => (await fetch(`http://127.0.0.1:${port}/`)).text()
 upstreamPorts.forEach((port, i) => setInterval(() => Math.random() < 0.7 && void call(port).catch(() => {}), 40 * (i + 1)))
@@ -81,7 +84,7 @@ const devTools = await page.context().newCDPSession(page)
 mkdirSync('docs/images', { recursive: true })
 for (const { name, path, height } of pages) {
   await page.goto(`${urls.shop}/ui/#/${path}`)
-  await page.getByText('courier').first().waitFor()
+  await page.locator('.box').first().waitFor()
   // Lets the rates and sparklines fill.
   await sleep(40_000)
   const { data } = await devTools.send('Page.captureScreenshot', {

@@ -19,7 +19,7 @@ const clusters = {
   courier: { tracking: ['orders@shop'] },
 }
 const pages = [
-  { name: 'mesh', path: 'mesh', height: 402 },
+  { name: 'mesh', path: 'mesh', height: 472 },
   { name: 'service', path: 'service?name=orders', height: 800 },
   { name: 'routing', path: 'service?name=catalog&tab=Routing', height: 520 },
 ]

@@ -38,6 +38,8 @@ export type ErrorReason =
   | 'malformed-token'
   | 'peering-token-refused'
   | 'other-invitee'
+  | 'name-in-use'
+  | 'changed'
 
 /** Response headers of a failed request: the error's reason, or else its code, its detail, and its command's words. */
 export const errorHeader = 'X-Isthmus-Error'

@@ -38,7 +38,7 @@ export interface PartitionRules {
 
 export type ParsedRules =
   /** `ignored` lists the parts that have no effect. */
-  { ok: true; rules: PolicyRules; ignored: string[] } | { ok: false; problem: string }
+  { ok: true; rules: PolicyRules; ignored: string[] } | { ok: false; problem: string; detail?: string }
 
 const plainResources: readonly PlainResource[] = ['acl', 'keyring', 'operator', 'mesh', 'peering']
 
@@ -55,14 +55,22 @@ const shown: Record<NamedResource, { type: string; name: string; intentions?: tr
 }
 const namedResources = Object.keys(shown) as NamedResource[]
 
-class Refusal extends Error {}
+class Refusal extends Error {
+  /** A sentence for people, where the message is Consul's dump of the rule. */
+  readonly detail: string | undefined
+
+  constructor(message: string, detail?: string) {
+    super(message)
+    this.detail = detail
+  }
+}
 
 export function parseRules(text: string): ParsedRules {
   try {
     const ignored: string[] = []
     return { ok: true, rules: rulesOf(read(text), 'policy', ignored), ignored }
   } catch (error) {
-    if (error instanceof Refusal) return { ok: false, problem: error.message }
+    if (error instanceof Refusal) return { ok: false, problem: error.message, ...(error.detail && { detail: error.detail }) }
     throw error
   }
 }
@@ -190,16 +198,20 @@ function namedRule(
       throw unreadable(`${form} ${JSON.stringify(name)}: ${member} takes a level, such as "read"`)
     members[member] = String(value)
   }
-  const problem = (what: string) => {
+  const problem = (member: keyof typeof members) => {
     const fields = [`${nameMember}:${JSON.stringify(name)}`, `Policy:${JSON.stringify(members.policy)}`]
     if (hasIntentions) fields.push(`Intentions:${JSON.stringify(members.intentions)}`)
     if (enterprise) fields.push('EnterpriseRule:acl.EnterpriseRule{}')
-    return new Refusal(`Invalid ${form}${what} policy: &acl.${type}{${fields.join(', ')}}`)
+    const levels = `"read", ${resource === 'key' ? '"list", ' : ''}"write" or "deny"`
+    return new Refusal(
+      `Invalid ${form}${member === 'policy' ? '' : ' intentions'} policy: &acl.${type}{${fields.join(', ')}}`,
+      `The rule ${form} ${JSON.stringify(name)} has ${member} = ${JSON.stringify(members[member])}. Write ${levels}.`,
+    )
   }
   const level = levelOf(members.policy, resource === 'key')
-  if (level === undefined) throw problem('')
+  if (level === undefined) throw problem('policy')
   if (members.intentions === '') return { resource, name, prefix, level }
   const intentions = levelOf(members.intentions, false)
-  if (intentions === undefined) throw problem(' intentions')
+  if (intentions === undefined) throw problem('intentions')
   return { resource, name, prefix, level, intentions }
 }

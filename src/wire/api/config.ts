@@ -21,6 +21,8 @@ export const WriteAllRequest = z.object({
   dryRun: z.boolean().default(false),
   /** Also deletes the stored entries that the request lacks. */
   prune: z.boolean().default(false),
+  /** Writes nothing unless the `ModifyIndex` of each entry is the stored one. An entry without it must be new. */
+  cas: z.boolean().default(false),
 })
 
 export interface EntryResult {

@@ -33,6 +33,8 @@ export const EstablishRequest = z.object({
   invitedAs: z.string().optional(),
   /** Only in isthmus: confirms that the token's cluster inherits the shares and imports that another one had under this name. */
   inherit: z.boolean().optional(),
+  /** Only in isthmus: a failure leaves no new peering in the state PENDING. */
+  discardOnFailure: z.boolean().optional(),
 })
 
 export type PeeringJson = RecordJson<typeof Peering>

@@ -47,7 +47,7 @@ export const grpcCodes = {
   unavailable: 14,
 } as const
 
-/** The trailer in which an isthmus acceptor says why it refuses a stream. Consul's status codes do not tell the causes apart. */
+/** The trailer in which an isthmus acceptor says why it refuses a stream or a token. Consul's status codes do not tell the causes apart. */
 export const refusalTrailer = 'x-isthmus-refusal'
 
 /** Formats a nonce as eight hex digits. Each direction of a stream has one counter for all types. */

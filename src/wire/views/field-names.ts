@@ -1,6 +1,8 @@
 /** The agent words its errors and warnings for the command line. A form of the web UI shows them with its own fields in place of the flags. */
+import { dialSteps, errorDetailHeader, type ErrorReason, readErrorHeaders } from '../../lib/errors.ts'
 import { commandLine } from '../../lib/text/advice.ts'
-import { readCommandsHeader } from '../../lib/text/commands-header.ts'
+import { sentence } from '../../lib/text/sentence.ts'
+import { tokenRefusalText } from '../../mesh/peering/token-refusal.ts'
 
 const labels = new Map([
   ['--app', 'Address'],
@@ -21,16 +23,32 @@ const withoutField = new Set(['--replace', '--renew', '--new-keys', '--protocol'
 /** Matches a flag, which may have a placeholder in capitals, a file name, or a value with a digit or a dot. */
 const flagPattern = /(?<!\S)(--[a-z-]+)(?: (?:[A-Z]{3,}\b|\S+\.pem\b)| (\S*[\d.]\S*\w))?/g
 
-/** The agent's response to a request that it has refused, with the commands in its text. */
+/** The agent's response to a request that it has refused. The message is for people, even where the response has Consul's text. */
 export class Refusal extends Error {
   readonly commands: string[][] | undefined
+  readonly reason: ErrorReason | undefined
   readonly status: number
 
   constructor(text: string, { status, headers }: { status: number; headers: Iterable<[string, string]> }) {
-    super(text)
+    const fields = Object.fromEntries(headers)
+    const { reason, commands } = readErrorHeaders(fields)
+    super(forPeople(text, reason, decodeURIComponent(fields[errorDetailHeader.toLowerCase()] ?? '')))
     this.status = status
-    this.commands = readCommandsHeader(Object.fromEntries(headers))
+    this.reason = reason
+    this.commands = commands
   }
+}
+
+function forPeople(text: string, reason: ErrorReason | undefined, detail: string): string {
+  if (detail && dialSteps.some(step => step === reason)) return `Cannot reach the other cluster at ${detail}`
+  if (reason === 'peering-token-refused') return tokenRefusalText(detail, 'the partner')
+  if (reason === 'malformed-token')
+    return 'This is not a complete invitation or peering token. Paste the whole text that the partner has sent.'
+  if (reason === 'name-in-use') return `${sentence(detail)} Confirm that it is the same partner, or choose another name.`
+  if (reason === 'changed') return 'This was changed in the meantime, and nothing was saved. Check the change, and try again.'
+  if (reason === 'no-gateway')
+    return 'Partners reach this cluster through its mesh gateways, and none is registered. Start one, and try again.'
+  return reason === 'other-invitee' ? text : detail || text
 }
 
 /** Replaces the flags in a text. `commands` are the commands that the agent has listed for it, and stay as they are. */

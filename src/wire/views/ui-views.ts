@@ -128,7 +128,12 @@ export interface ClusterView {
   readsAll: boolean
   /** The ACL resource types that the token cannot read completely. Their lists may be incomplete. */
   unreadable: ListedResource[]
+  /** The ACL resource types of which the token can write nothing. */
+  unwritable: WrittenResource[]
 }
+
+export const writtenResources = ['acl', 'intention', 'key', 'mesh', 'peering', 'service'] as const
+export type WrittenResource = (typeof writtenResources)[number]
 
 export const listedResources = ['key', 'intention', 'service', 'node'] as const
 export type ListedResource = (typeof listedResources)[number]
@@ -383,4 +388,6 @@ export interface OutcomeJson {
   Text: string
   /** With the verdict `unknown`: the services whose peers or partitions decide. */
   Targets?: string[]
+  /** The weights of a split and the failover targets, for display. */
+  Routing?: string | undefined
 }

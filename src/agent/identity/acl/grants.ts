@@ -82,9 +82,3 @@ export function storedIdentities(
 export function contentHash(content: unknown): string {
   return createHash('sha256').update(JSON.stringify(content)).digest('base64')
 }
-
-/** Check-and-set: throws if `cas` is given and is not the index of the stored record. */
-export function demandIndex(kind: string, current: { modifyIndex: number } | undefined, cas: number | undefined): void {
-  if (cas === undefined || cas === (current?.modifyIndex ?? 0)) return
-  throw new MeshError('conflict', `The ${kind} was changed in the meantime, and was not overwritten; read it again`)
-}

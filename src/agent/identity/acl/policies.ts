@@ -1,6 +1,6 @@
 /** Reads and writes policies and roles. Rules are parsed before they are stored. Names are unique among policies, and among roles. */
 import { randomUUID } from 'node:crypto'
-import type { MeshError } from '../../../lib/errors.ts'
+import { MeshError } from '../../../lib/errors.ts'
 import { builtinPolicies, partitionManagement } from '../../../mesh/acl/builtin-policies.ts'
 import { isRoleName, isUuid, policyNameProblem } from '../../../mesh/acl/names.ts'
 import type { AclPolicy, AclRole } from '../../../mesh/acl/records.ts'
@@ -11,7 +11,8 @@ import { keys } from '../../state/catalog/keys.ts'
 import type { Reading, Tables } from '../../state/catalog/tables/tables.ts'
 import type { Compare, Op, Store } from '../../state/store/store.ts'
 import type { AclTables } from './acl-tables.ts'
-import { contentHash, demandIndex, invalid, shownLinks, storedIdentities, storedLinks } from './grants.ts'
+import { contentHash, invalid, shownLinks, storedIdentities, storedLinks } from './grants.ts'
+import { demandIndex } from '../../lib/demand-index.ts'
 
 export interface PoliciesOptions {
   store: Store
@@ -79,7 +80,7 @@ export class Policies {
     const parsed = parseRules(rules)
     const id = await this.#write('policy', request, () => {
       demandIndex('policy', this.#current('policy', request.id.toLowerCase()), cas)
-      if (!parsed.ok) throw invalid(parsed.problem)
+      if (!parsed.ok) throw new MeshError('invalid', parsed.problem, { detail: parsed.detail })
       this.#checkPartitions(parsed.rules)
       return { ...content, hash: contentHash(content) }
     })
@@ -104,11 +105,11 @@ export class Policies {
   }
 
   /** Returns false if there is no such policy. */
-  async deletePolicy(id: string): Promise<boolean> {
+  async deletePolicy(id: string, cas?: number): Promise<boolean> {
     if (id.length !== 36) throw badId('policy')
     const builtin = this.#builtin(id)
     if (builtin) throw invalid(`Delete operation not permitted on the builtin ${builtin.name} policy`)
-    return this.#delete('policy', id)
+    return this.#delete('policy', id, cas)
   }
 
   async deleteRole(id: string): Promise<boolean> {
@@ -160,11 +161,12 @@ export class Policies {
     })
   }
 
-  #delete(kind: Kind, id: string): Promise<boolean> {
+  #delete(kind: Kind, id: string, cas?: number): Promise<boolean> {
     const { store, tables } = this.#options
     return commit(store, tables, (): Proposal<boolean> => {
       const current = this.#current(kind, id)
       if (!current) return { result: false }
+      demandIndex(kind, current, cas)
       const key = keyOf[kind](id)
       const ops: Op[] = [key, keys.aclName(kind, current.name)].map(each => ({ op: 'delete', key: each }))
       return { result: true, ops, compare: [unchanged(key, current)] }

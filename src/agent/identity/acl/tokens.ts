@@ -20,7 +20,8 @@ import type { Reading, Tables } from '../../state/catalog/tables/tables.ts'
 import { batches } from '../../state/store/batches.ts'
 import { storeLimits, type Compare, type Op, type Store } from '../../state/store/store.ts'
 import { isExpired, storedDigest, type AclTables } from './acl-tables.ts'
-import { contentHash, demandIndex, invalid, shownLinks, storedIdentities, storedLinks } from './grants.ts'
+import { contentHash, invalid, shownLinks, storedIdentities, storedLinks } from './grants.ts'
+import { demandIndex } from '../../lib/demand-index.ts'
 
 export interface TokensOptions {
   store: Store
@@ -255,13 +256,14 @@ export class Tokens {
   }
 
   /** Returns false if there is no such token. */
-  async delete(accessorId: string): Promise<boolean> {
+  async delete(accessorId: string, cas?: number): Promise<boolean> {
     if (!isUuid(accessorId)) throw invalid('Accessor ID is missing or an invalid UUID')
     if (accessorId === anonymousAccessorId) throw invalid('Delete operation not permitted on the anonymous token')
     const { store, tables, records } = this.#options
     return commit(store, tables, (): Proposal<boolean> => {
       const token = records.tokens.get(accessorId).value
       if (!token) return { result: false }
+      demandIndex('token', token, cas)
       return { result: true, ops: deletion(token), compare: [unchanged(keys.aclToken(accessorId), token)] }
     })
   }

@@ -24,7 +24,7 @@ import type { OpenedStream } from './peering-runtime.ts'
 import type { PeeringRecords } from './records.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { isMisnamed } from './name-owners.ts'
-import { authorize, exchange, newSecret } from './secrets.ts'
+import { authorize, exchange, newSecret, refusalOf } from './secrets.ts'
 import type { Status } from './session-state.ts'
 import { replacedAdvice } from '../../../wire/cluster/replaced-server.ts'
 
@@ -62,6 +62,7 @@ export interface AcceptorOptions {
 interface ServiceRefusal {
   code: status
   details: string
+  metadata?: Metadata
 }
 
 /** With `terminated`, the dialer first gets a Terminated message, because its peering was deleted. */
@@ -176,8 +177,10 @@ export class Acceptor implements PeerStreamHandlers {
     if (!peering || hasEnded(peering)) return refused
     const { secrets, modRevision } = await this.#options.records.secrets(peerId)
     const streamSecret = newSecret()
-    const isOpen = secrets?.role === 'acceptor' && this.#options.clock.nowMs() < (secrets.expiresAtMs ?? Infinity)
-    const next = isOpen ? exchange(secrets, secret, streamSecret) : undefined
+    if (secrets?.role !== 'acceptor') return refused
+    const cause = refusalOf(secrets, secret, this.#options.clock.nowMs())
+    if (cause) return { ...refused, metadata: Metadata.fromHttp2Headers({ [refusalTrailer]: cause }) }
+    const next = exchange(secrets, secret, streamSecret)
     refineActor({ name: `peer ${peering.name}` })
     // Of two callers that redeem the same secret at once, only one succeeds.
     if (!next || !(await this.#options.records.swapSecrets(peerId, next, modRevision))) return refused

@@ -20,6 +20,7 @@ import { holdText } from '../../../mesh/peering/hold.ts'
 import { unexpectedName } from '../../../mesh/peering/partner-meta.ts'
 import { encodeToken, type PeeringToken, type TokenIssuer } from '../../../mesh/peering/peering-token.ts'
 import { peeringServerName } from '../../../mesh/names/sni.ts'
+import { demandIndex } from '../../lib/demand-index.ts'
 import { actingAs } from '../../lib/actor.ts'
 import type { CertificateAuthority } from '../../identity/ca/authority.ts'
 import { keys } from '../../state/catalog/keys.ts'
@@ -379,8 +380,9 @@ export class Peerings {
    * Changes keys of a peering's `meta`: an undefined value keeps its key, and an empty one removes it. Releases a hold that the new `meta`
    * or `inherit` confirms. Returns false if there is no such peering.
    */
-  async update(name: string, changes: Record<string, string | undefined>, inherit = false): Promise<boolean> {
+  async update(name: string, changes: Record<string, string | undefined>, inherit = false, cas?: number): Promise<boolean> {
     const change = (current: StoredPeering | undefined) => {
+      demandIndex('peering', current, cas)
       checkWritable(current)
       const meta = { ...current?.meta }
       for (const [key, value] of Object.entries(changes)) {
@@ -439,7 +441,7 @@ export class Peerings {
     return this.#locks.run(name, () => this.#establish(request, token))
   }
 
-  async #establish({ peerName: name, meta, inherit }: EstablishRequest, token: PeeringToken): Promise<TokenIssuer> {
+  async #establish({ peerName: name, meta, inherit, discardOnFailure }: EstablishRequest, token: PeeringToken): Promise<TokenIssuer> {
     const existing = this.#options.tables.peering(name).value
     checkWritable(existing)
     refuseGuest(existing)
@@ -453,7 +455,10 @@ export class Peerings {
     const id = existing?.id ?? randomUUID()
     const secrets: DialerSecrets = { role: 'dialer', tokenCa: token.ca.map(withNewline) }
     if (!existing) await this.#write(name, { ...newPeering(name, fields.meta), ...fields, id }, secrets)
-    const streamSecret = await this.#redeem(name, token)
+    const streamSecret = await this.#redeem(name, token).catch(async (error: unknown) => {
+      if (discardOnFailure && !existing) await this.#records.remove(keys.peeringSecrets(id), keys.peering(name))
+      throw error
+    })
     await this.#streams.get(id)?.stop({ cancel: true })
     this.#streams.forget(id)
     // The token belongs to another cluster: delete everything imported from the previous one, including its trust domain.
@@ -512,14 +517,17 @@ export class Peerings {
       throw new MeshError('conflict', `peering "${name}" was changed by another request in the meantime; try again`)
   }
 
-  async delete(name: string): Promise<void> {
+  async delete(name: string, cas?: number): Promise<void> {
     checkEnabled(this.#options.enabled)
     const existing = this.#options.tables.peering(name).value
     if (!existing) return
     const deletedAt = new Date(this.#options.clock.nowMs()).toISOString()
     const marked = await this.#records.update(
       existing.name,
-      current => (current?.id === existing.id ? { ...current, state: 'DELETING', deletedAt } : undefined),
+      current => {
+        demandIndex('peering', current, cas)
+        return current?.id === existing.id ? { ...current, state: 'DELETING', deletedAt } : undefined
+      },
       [{ op: 'delete', key: keys.peeringSecrets(existing.id) }],
     )
     if (marked?.id === existing.id) this.#clean(marked)

@@ -9,6 +9,7 @@ import type { Clock } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { partitionOf } from '../../../mesh/names/partition-name.ts'
 import { decodeToken, type PeeringToken } from '../../../mesh/peering/peering-token.ts'
+import type { TokenRefusal } from '../../../mesh/peering/token-refusal.ts'
 import { grpcCodes } from '../../../wire/peering/peer-stream.ts'
 import { readRootCertificate } from './root-certificates.ts'
 import type { Status } from './session-state.ts'
@@ -76,7 +77,9 @@ export interface RedeemOptions {
 /** The error of one attempt at one address. */
 type Failure = Status & { hasProxyFailed: boolean | undefined }
 
-type Exchange = { ok: true; streamSecret: string } | { ok: false; code: number; attempts: { address: string; error: Failure }[] }
+type Exchange =
+  | { ok: true; streamSecret: string }
+  | { ok: false; code: number; refusal: TokenRefusal | undefined; attempts: { address: string; error: Failure }[] }
 
 /** At least this many addresses are tried even after `windowMs`, because one silent server uses up the whole window. */
 const leastAddresses = 5
@@ -98,15 +101,19 @@ async function exchangeWithRetries(
     attempts.push({ address: target.address, error: { ...answer.status, hasProxyFailed: answer.hasProxyFailed } })
     const waitMs = 150 * (1 + 0.25 * random())
     const over = clock.monotonicMs() + waitMs >= end && attempts.length >= Math.min(targets.length, leastAddresses)
-    if (code === grpcCodes.permissionDenied || over) return { ok: false, code, attempts }
+    if (code === grpcCodes.permissionDenied || over) return { ok: false, code, refusal: answer.refusal, attempts }
     await pause(clock, waitMs)
   }
 }
 
-function exchangeError({ code, attempts }: Extract<Exchange, { ok: false }>, cause?: Pick<MeshError, 'reason' | 'detail'>): MeshError {
+function exchangeError(
+  { code, refusal, attempts }: Extract<Exchange, { ok: false }>,
+  cause?: Pick<MeshError, 'reason' | 'detail'>,
+): MeshError {
   if (code === grpcCodes.permissionDenied) {
     return new MeshError('permission-denied', `a new peering token must be generated: ${attempts.at(-1)?.error.message}`, {
       reason: 'peering-token-refused',
+      detail: refusal,
     })
   }
   // The last attempt at each address. Consul lists all of them.
@@ -116,7 +123,9 @@ function exchangeError({ code, attempts }: Extract<Exchange, { ok: false }>, cau
       `\t* failed to exchange peering secret through address "${address}": rpc error: code = ${codeName(error.code)} desc = ${error.message}; ${nextStep(error, address)}\n`,
   )
   const text = `${lines.length} error${lines.length === 1 ? '' : 's'} occurred:\n${lines.join('')}\n`
-  return new MeshError(code === grpcCodes.unavailable ? 'unavailable' : 'invalid', text, cause)
+  const { address, error } = attempts.at(-1)!
+  const detail = `Cannot connect to the other cluster at ${address}. ${sentence(nextStep(error, address))}`
+  return new MeshError(code === grpcCodes.unavailable ? 'unavailable' : 'invalid', text, cause ?? { detail })
 }
 
 function nextStep({ code, message, hasProxyFailed }: Failure, address: string): string {

@@ -15,6 +15,8 @@ export interface GenerateTokenRequest {
 }
 
 export interface EstablishRequest {
+  /** Removes a new peering again if its token cannot be redeemed. */
+  discardOnFailure?: boolean | undefined
   peerName: string
   peeringToken: string
   meta?: Record<string, string>

@@ -6,6 +6,9 @@
 import { createHash, randomUUID, timingSafeEqual } from 'node:crypto'
 import * as z from 'zod'
 import { Locality } from '../../../mesh/catalog/node.ts'
+import { type TokenRefusal, tokenRefusals } from '../../../mesh/peering/token-refusal.ts'
+
+const maxFormer = 8
 
 /** An acceptor's secrets, each as a SHA-256 digest in base64. */
 export const AcceptorSecrets = z.object({
@@ -19,6 +22,8 @@ export const AcceptorSecrets = z.object({
   /** The `tokenInherits` of the token for which `pending` was issued. */
   pendingInherits: z.boolean().optional(),
   active: z.string().optional(),
+  /** The latest establishment secrets that are no longer valid. They serve only to explain a refusal. */
+  former: z.array(z.object({ digest: z.string(), cause: z.enum(tokenRefusals) })).optional(),
 })
 export type AcceptorSecrets = z.infer<typeof AcceptorSecrets>
 
@@ -54,6 +59,7 @@ export function withToken(
     ...kept,
     role: 'acceptor',
     establishment: digest(establishment),
+    ...(secrets && retired(secrets, 'replaced')),
     ...(expiresAtMs !== undefined && { expiresAtMs }),
     ...(inherits && { tokenInherits: true }),
   }
@@ -62,7 +68,23 @@ export function withToken(
 /** Replaces the establishment secret by a new pending one. Returns undefined when `offered` is wrong. */
 export function exchange(secrets: AcceptorSecrets | undefined, offered: string, pending: string): AcceptorSecrets | undefined {
   if (!secrets || !matches(secrets.establishment, offered)) return undefined
-  return { role: 'acceptor', active: secrets.active, pending: digest(pending), ...(secrets.tokenInherits && { pendingInherits: true }) }
+  return {
+    role: 'acceptor',
+    active: secrets.active,
+    pending: digest(pending),
+    ...(secrets.tokenInherits && { pendingInherits: true }),
+    ...retired(secrets, 'used'),
+  }
+}
+
+function retired({ establishment, former = [] }: AcceptorSecrets, cause: TokenRefusal): Pick<AcceptorSecrets, 'former'> {
+  return establishment ? { former: [...former, { digest: establishment, cause }].slice(-maxFormer) } : {}
+}
+
+/** Returns why an establishment secret is no longer valid. Undefined if it is valid or unknown. */
+export function refusalOf(secrets: AcceptorSecrets, offered: string, nowMs: number): TokenRefusal | undefined {
+  if (matches(secrets.establishment, offered)) return nowMs < (secrets.expiresAtMs ?? Infinity) ? undefined : 'expired'
+  return secrets.former?.find(each => matches(each.digest, offered))?.cause
 }
 
 /** Checks the secret of an Open message. When the pending secret was used, it becomes the active one in the returned secrets. */

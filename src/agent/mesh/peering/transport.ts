@@ -4,6 +4,7 @@
  */
 import { createSecureContext } from 'node:tls'
 import { credentials, Metadata, type ClientDuplexStream, type ServiceError } from '@grpc/grpc-js'
+import { type TokenRefusal, tokenRefusals } from '../../../mesh/peering/token-refusal.ts'
 import { streamRefusals } from '../../../mesh/peering/peering-health.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import type { DialFault } from '../../../lib/dial/dial-fault.ts'
@@ -40,7 +41,9 @@ export interface PeerTransport {
     target: Target,
     request: ExchangeSecretRequest,
     connectMs: number,
-  ): Promise<{ ok: true; streamSecret: string } | { ok: false; status: Status; hasProxyFailed?: boolean }>
+  ): Promise<
+    { ok: true; streamSecret: string } | { ok: false; status: Status; hasProxyFailed?: boolean; refusal?: TokenRefusal | undefined }
+  >
   /** Opens a stream and starts the session that `begin` returns. `over` is called once, when the stream has ended. */
   openStream(
     target: Target,
@@ -94,6 +97,7 @@ export const grpcTransport: PeerTransport = {
               ? {
                   ok: false,
                   status: { code: error.code, message: client.explain(grpcReason(error.details)) },
+                  refusal: tokenRefusals.find(each => error.metadata.get(refusalTrailer).includes(each)),
                   hasProxyFailed: client.hasProxyFailed,
                 }
               : { ok: true, streamSecret: response!.StreamSecret },

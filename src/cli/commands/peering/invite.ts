@@ -9,6 +9,7 @@ import { messageOf, dialSteps } from '../../../lib/errors.ts'
 import { readSmallFile, readStdin } from '../../../lib/host/user-input.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { decodeText } from '../../../lib/text/text-file.ts'
+import { tokenRefusalText } from '../../../mesh/peering/token-refusal.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { isKubernetesBuild } from '../../../lib/version.ts'
 import { decodeInvitation, invitationsPath, type Invitation } from '../../../wire/sharing/invitation.ts'
@@ -186,11 +187,11 @@ async function hasAccess(client: AgentClient, peer: string): Promise<boolean> {
 }
 
 function explain(error: unknown, { inviter, expiresAt }: Invitation): string {
-  if (hasReason(error, 'peering-token-refused')) {
-    const cause = Date.parse(expiresAt) <= Date.now() ? `expired at ${expiresAt}` : 'has been used already, or was replaced or withdrawn'
-    return `The invitation ${cause}. Ask ${inviter} for a new one.`
-  }
   const { detail, body = messageOf(error) } = responseOf(error) ?? {}
+  if (hasReason(error, 'peering-token-refused'))
+    return Date.parse(expiresAt) <= Date.now()
+      ? `The invitation expired at ${expiresAt}. Ask ${inviter} for a new one.`
+      : tokenRefusalText(detail, inviter)
   if (hasReason(error, 'other-invitee')) return body
   if (!dialSteps.some(step => hasReason(error, step)))
     return `Error accepting the invitation: ${statusOf(error) === 403 ? messageOf(error) : body}`

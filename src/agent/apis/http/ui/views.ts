@@ -8,7 +8,7 @@ import { AclPolicy, AclToken } from '../../../../mesh/acl/records.ts'
 import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry, type ConfigEntryKind } from '../../../../mesh/config/config-entry.ts'
 import { defaultPartition, otherPartition } from '../../../../mesh/names/partition-name.ts'
-import { listedResources, type Entry, type ViewName, type Views } from '../../../../wire/views/ui-views.ts'
+import { listedResources, writtenResources, type Entry, type ViewName, type Views } from '../../../../wire/views/ui-views.ts'
 import { aclModeTopic } from '../../../identity/acl/acl-tables.ts'
 import { callerOn, readChain } from '../../../state/catalog/entries/chains.ts'
 import { appRows } from '../../../mesh/sharing/apps.ts'
@@ -47,6 +47,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
         defaultIntention: acl.defaultIntentionPolicy,
         readsAll,
         unreadable: caller.overlooks ? [] : listedResources.filter(each => !authorizer.allowsAll(each, 'read')),
+        unwritable: caller.overlooks ? [] : writtenResources.filter(each => !authorizer.allowsAny(each, 'write')),
       }
     },
   },

@@ -109,7 +109,7 @@ async function writeRole(call: Call) {
 async function deletePolicy(call: Call) {
   const acl = aclOf(call)
   const id = named(call, 'policy ID')
-  if (!(await acl.policies.deletePolicy(id))) throw new MeshError('not-found', 'Cannot find policy to delete')
+  if (!(await acl.policies.deletePolicy(id, uintParam(call.query, 'cas')))) throw new MeshError('not-found', 'Cannot find policy to delete')
   return json(true)
 }
 
@@ -157,7 +157,13 @@ export const aclPolicyRoutes: Route[] = [
     what: 'updates a policy; ?cas= only if its index is unchanged, else status 409',
     handler: updatePolicy,
   }),
-  route('DELETE', '/v1/acl/policy/*', { scope: 'partition', needs: writesAcl, what: 'deletes a policy', handler: deletePolicy }),
+  route('DELETE', '/v1/acl/policy/*', {
+    scope: 'partition',
+    needs: writesAcl,
+    takes: ['cas'],
+    what: 'deletes a policy; ?cas= only if its index is unchanged, else status 409',
+    handler: deletePolicy,
+  }),
   route('GET', '/v1/acl/roles', {
     scope: 'partition',
     takes: ['index', 'wait', 'policy'],

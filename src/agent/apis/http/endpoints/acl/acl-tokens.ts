@@ -138,7 +138,7 @@ async function remove(call: Call) {
   const id = accessorOf(call)
   if (acl.tokens.bySecret(call.token)?.accessorId === id.toLowerCase())
     throw new MeshError('invalid', "Deletion of the request's authorization token is not permitted")
-  if (!(await acl.tokens.delete(id))) throw new MeshError('not-found', 'Cannot find token to delete')
+  if (!(await acl.tokens.delete(id, uintParam(call.query, 'cas')))) throw new MeshError('not-found', 'Cannot find token to delete')
   return json(true)
 }
 
@@ -198,7 +198,13 @@ export const aclTokenRoutes: Route[] = [
     what: 'updates a token; ?cas= only if its index is unchanged, else status 409',
     handler: update,
   }),
-  route('DELETE', '/v1/acl/token/*', { scope: 'partition', needs: writesAcl, what: 'deletes a token', handler: remove }),
+  route('DELETE', '/v1/acl/token/*', {
+    scope: 'partition',
+    needs: writesAcl,
+    takes: ['cas'],
+    what: 'deletes a token; ?cas= only if its index is unchanged, else status 409',
+    handler: remove,
+  }),
   route('PUT', '/v1/acl/token/:id/clone', {
     scope: 'partition',
     body: AclToken,

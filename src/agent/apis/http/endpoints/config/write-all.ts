@@ -30,7 +30,7 @@ import { authorizedWrite, decodeEntry } from './config-entries.ts'
 import { warningsAfterBatch, warningsForWrite, warningSource } from './write-warnings.ts'
 
 async function writeAll(call: Call) {
-  const { entries, dryRun, prune } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
+  const { entries, dryRun, prune, cas } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
   if (entries.length > writeAllLimits.entries)
     throw badRequest(`the request has ${entries.length} config entries; write at most ${writeAllLimits.entries} at a time`)
   if (prune && entries.length === 0) throw badRequest('Prune without an entry would delete all config entries; list those that must stay')
@@ -41,7 +41,12 @@ async function writeAll(call: Call) {
     const entry = decodeEntry(input, call.partition)
     const name = writeOf(normaliseConfigEntry(entry, call.partition))
     const write = forEntry(name, () => authorizedWrite(call, entry))
-    return { ...write, name, warnings: warningsForWrite({ ...write, isInBatch: entries.length > 1 }, source) }
+    return {
+      ...write,
+      name,
+      cas: cas ? entry.modifyIndex : undefined,
+      warnings: warningsForWrite({ ...write, isInBatch: entries.length > 1 }, source),
+    }
   })
   const { deletions, kept } = prune ? await planPruning(call, writes) : { deletions: [], kept: [] }
   const { changes, steps } = await written(call.agent.configEntries.writeAll(writes, deletions, { isDryRun: dryRun }))
@@ -74,7 +79,8 @@ async function writeAll(call: Call) {
 async function written<T>(writing: Promise<T | undefined>): Promise<T> {
   try {
     const outcome = await writing
-    if (outcome === undefined) throw new MeshError('conflict', 'another writer has changed one of the entries; repeat the command')
+    if (outcome === undefined)
+      throw new MeshError('conflict', 'another writer has changed one of the entries; repeat the command', { reason: 'changed' })
     return outcome
   } catch (error) {
     const count = currentActor()?.changes?.length ?? 0
@@ -114,7 +120,7 @@ export const writeAllRoutes: Route[] = [
     needs: handlerDemands('what writing each entry needs'),
     body: WriteAllRequest,
     bodyLimit: writeAllLimits.bytes,
-    what: 'writes several config entries as a whole, or previews that',
+    what: 'writes several config entries as a whole, or previews that; with Cas, only if the ModifyIndex of each is unchanged',
     isBlocked: blockedWith('/v1/config'),
     handler: writeAll,
   }),

@@ -24,7 +24,7 @@ import { reportAccess } from '../../../../operations/access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
-import { decodeBody } from '../../request.ts'
+import { decodeBody, uintParam } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
 import { sharingSource } from '../../../../operations/access/sharing-source.ts'
 import { shareRows } from '../../../../mesh/sharing/share-rows.ts'
@@ -52,8 +52,10 @@ async function invite(call: Call) {
     throw badRequest('no partner can reach this cluster. Let the partner invite you, or open a port: isthmus up --public HOST:PORT')
   const use = renew || newKeys ? undefined : formerUse(call, peerName)
   if (use)
-    throw badRequest(
+    throw new MeshError(
+      'bad-request',
       advised`${use}, and whoever accepts the invitation gets that access. For the same partner, add --renew. For another one, choose another name, or first run: ${isthmus`peering offboard --name ${peerName}`}`,
+      { reason: 'name-in-use', detail: use },
     )
   const ExpiresAt = new Date(Date.now() + ttlMs).toISOString().replace(/\.\d+/, '')
   const { peerings } = call.agent
@@ -101,10 +103,10 @@ async function forgetCopy({ agent, rest, query }: Call) {
   throw new MeshError('not-found', `no copy of ${JSON.stringify(name)} is reported; "isthmus status --problems" lists the reports`)
 }
 
-async function updatePartner({ agent, rest, body }: Call) {
+async function updatePartner({ agent, rest, body, query }: Call) {
   const { note, callsItself, inherit } = decodeBody(body, PartnerUpdate, { prefix: 'Request decode failed' })
   const changes = { [partnerMeta.note]: note, [partnerMeta.callsItself]: callsItself && asPeerName(callsItself) }
-  if (await agent.peerings.update(rest.toLowerCase(), changes, inherit)) return json({})
+  if (await agent.peerings.update(rest.toLowerCase(), changes, inherit, uintParam(query, 'cas'))) return json({})
   throw new MeshError('not-found', `there is no partner ${JSON.stringify(rest)}; "isthmus status" lists them`)
 }
 
@@ -144,6 +146,7 @@ export const updatePartnerRoute = route('PUT', '/v1/isthmus/partners/*', {
   scope: 'partition',
   atLeader: true,
   needs: permission('peering', 'write'),
+  takes: ['cas'],
   body: PartnerUpdate,
   what: "sets a partner's note, or the name that its cluster is expected to have, or confirms a held partner",
   handler: updatePartner,

@@ -11,7 +11,7 @@ import { permitOf, sharingParts } from '../../../../operations/access/sharing-so
 import { askedNode } from '../../asked-agent.ts'
 import { permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
-import { decodeBody } from '../../request.ts'
+import { decodeBody, uintParam } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
 import type { SamenessGroup } from '../../../../../mesh/config/sameness-group.ts'
 
@@ -54,7 +54,7 @@ async function offboard(call: Call) {
   const Warnings = notes.length > 0 ? notes : undefined
   if (request.dryRun) return json({ Removed, Warnings } satisfies Removal)
   // Delete the peering first, because that alone revokes all access.
-  if (peering) await agent.peerings.delete(peer)
+  if (peering) await agent.peerings.delete(peer, uintParam(call.query, 'cas'))
   // The groups go before the shares, because leaving a group may store revocations for the peer.
   for (const group of groups)
     if (!(await agent.configEntries.write(withoutPeer(group), group.modifyIndex, { revokes: true })))
@@ -79,6 +79,7 @@ export const offboardRoute = route('POST', offboardPath, {
     { resource: 'peering', access: 'write' },
     { resource: 'mesh', access: 'write' },
   ]),
+  takes: ['cas'],
   body: OffboardRequest,
   what: 'deletes a peering with its shares, imports, ports, limits and memberships; needs intentions:write',
   handler: offboard,

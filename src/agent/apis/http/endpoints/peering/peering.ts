@@ -13,7 +13,7 @@ import { sharingSource, viewerOf } from '../../../../operations/access/sharing-s
 import { blockingRead } from '../../blocking.ts'
 import { badRequest } from '../../errors.ts'
 import { empty, json, metaHeaders, noteHeader, type RawReply } from '../../reply.ts'
-import { decodeBody } from '../../request.ts'
+import { decodeBody, uintParam } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { permission } from '../../needs.ts'
 import { invitationRoute, forgetCopyRoute, updatePartnerRoute } from './invitations.ts'
@@ -59,6 +59,7 @@ async function establish(call: Call) {
     meta: request.meta ?? undefined,
     invitedAs: request.invitedAs,
     inherit: request.inherit,
+    discardOnFailure: request.discardOnFailure,
   })
   // `accept` reads the status next, which must not show the problems of the former stream.
   call.agent.traffic.refresh()
@@ -92,7 +93,7 @@ async function list(call: Call) {
 async function remove(call: Call): Promise<RawReply> {
   requirePeering(call)
   if (call.rest === '') throw badRequest('Must specify a name to delete.')
-  await call.agent.peerings.delete(call.rest.toLowerCase())
+  await call.agent.peerings.delete(call.rest.toLowerCase(), uintParam(call.query, 'cas'))
   return empty()
 }
 
@@ -137,7 +138,8 @@ export const peeringRoutes: Route[] = [
     scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'write'),
-    what: 'deletes a peering and its imported services',
+    takes: ['cas'],
+    what: 'deletes a peering and its imported services; ?cas= only if its index is unchanged, else status 409',
     handler: remove,
   }),
 ]

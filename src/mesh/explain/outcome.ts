@@ -52,6 +52,10 @@ export interface TargetOutcome {
   rule: string
   permission?: number
   text: string
+  /** The target's part of a split. */
+  percent?: number
+  /** The names of the targets that take over if this one fails, in order. */
+  failover?: string[]
 }
 
 export interface Outcome {
@@ -104,7 +108,12 @@ export class Outcomes {
       const resolver = split?.resolver ?? (taken.next as ResolverPlan)
       const [first = ''] = resolver.targets
       const id = resolver.targets.find(each => !this.#isCutOff(each, chainRouting.chain, call)) ?? first
-      return this.#target(id, chainRouting.chain, { ...call, request: forwarded(request, taken, split) }, request)
+      const { chain } = chainRouting
+      const later = resolver.targets.slice(resolver.targets.indexOf(id) + 1).filter(each => chain.targets[each])
+      const outcome = this.#target(id, chain, { ...call, request: forwarded(request, taken, split) }, request)
+      if (split && splits.length > 1) outcome.percent = split.weight / 100
+      if (later.length > 0) outcome.failover = later.map(each => targetName(chain, each))
+      return outcome
     })
     return settled(taken.entry, targets)
   }
@@ -207,6 +216,14 @@ function outcomeOf(decision: Decision, caller: ServiceName): Omit<TargetOutcome,
           ? `${rule} requires a valid token`
           : `${rule}${at}${audited ? ', in audit mode, which is not enforced' : ''}`
   return { verdict: allow ? 'allow' : 'deny', rule, ...(permission === undefined ? {} : { permission }), text: why }
+}
+
+/** Describes the weights and the failover, such as `90% api (fails over to api@west), 10% beta`. Empty if the call has neither. */
+export function routingText({ targets }: Outcome): string {
+  if (targets.every(each => each.percent === undefined && !each.failover)) return ''
+  const textOf = ({ target, percent, failover }: TargetOutcome) =>
+    `${percent === undefined ? '' : `${percent}% `}${target}${failover ? ` (fails over to ${failover.join(', then ')})` : ''}`
+  return targets.map(textOf).join(', ')
 }
 
 export function unreachable(text: string): Outcome {

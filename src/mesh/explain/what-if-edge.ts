@@ -50,7 +50,12 @@ export class EdgeOutcomes {
     const tokens = admitted.needed.length === 0 ? call.tokens : this.#passed(call.tokens)
     return settled(
       admitted.rule.entry,
-      admitted.targets.flatMap(each => this.#targets(each, listener, { ...call, tokens })),
+      admitted.targets.flatMap(each => {
+        const targets = this.#targets(each, listener, { ...call, tokens })
+        if (admitted.targets.length > 1)
+          for (const target of targets) target.percent = Math.round(each.percent * (target.percent ?? 100)) / 100
+        return targets
+      }),
     )
   }
 

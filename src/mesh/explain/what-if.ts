@@ -8,7 +8,7 @@ import type { EntryName, EntrySet } from '../validation/entry-set.ts'
 import { nameKey } from '../names/service-name.ts'
 import { requestFacts } from '../routing/forwarded.ts'
 import type { Claims, TokenReader } from '../authorization/jwt.ts'
-import { Outcomes, type Outcome, type OutcomeCall, type OutcomeContext, type CallEnds } from './outcome.ts'
+import { Outcomes, routingText, type Outcome, type OutcomeCall, type OutcomeContext, type CallEnds } from './outcome.ts'
 import type { Verdict } from './why-report.ts'
 import { byteString } from '../match/path.ts'
 import { groupReferringKinds, groupsNamedBy } from '../sharing/group-expansion.ts'
@@ -166,7 +166,7 @@ export function claimsReader(claims: Record<string, Claims>): TokenReader {
   return { claims: provider => (Object.hasOwn(claims, provider) ? claims[provider] : undefined) }
 }
 
-/** Summarizes the part of an outcome that a caller notices: the verdict and the targets, but not the rule that decided. */
-function visibleOutcome({ verdict, targets }: Outcome): string {
-  return `${verdict} ${targets.map(each => `${each.target}=${each.verdict}`).join()}`
+/** Summarizes the part of an outcome that a caller notices: the verdict, the targets and their routing, but not the rule that decided. */
+function visibleOutcome(outcome: Outcome): string {
+  return `${outcome.verdict} ${outcome.targets.map(each => `${each.target}=${each.verdict}`).join()} ${routingText(outcome)}`
 }

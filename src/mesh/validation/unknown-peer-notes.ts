@@ -24,10 +24,15 @@ export function unknownPeerNotes(entry: ConfigEntry, peers: () => readonly strin
     })
 }
 
-function targetsOf(entry: ConfigEntry): readonly ({ peer?: string | undefined } | undefined)[] {
+type Target = Partial<Record<'service' | 'peer' | 'partition', string | undefined>>
+
+export function targetsOf(entry: ConfigEntry): readonly (Target | undefined)[] {
   if (entry.kind === 'service-router') return (entry.routes ?? []).map(each => each.destination)
   if (entry.kind === 'service-splitter') return entry.splits ?? []
   if (entry.kind === 'sameness-group') return entry.members
   if (entry.kind !== 'service-resolver') return []
-  return [entry.redirect, ...Object.values(entry.failover ?? {}).flatMap(each => each.targets ?? [])]
+  return [
+    entry.redirect,
+    ...Object.values(entry.failover ?? {}).flatMap((each): Target[] => (each.targets?.length ? each.targets : [each])),
+  ]
 }

@@ -9,7 +9,7 @@ import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { boundaryLimits, otherService, type CaseScope } from '../../../mesh/explain/boundary-cases.ts'
 import { importCalls } from '../../../mesh/explain/import-cases.ts'
 import { affectedNames, gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../../mesh/explain/what-if.ts'
-import type { Outcome } from '../../../mesh/explain/outcome.ts'
+import { routingText, type Outcome } from '../../../mesh/explain/outcome.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import { agentEntries, agentRevocations, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
 import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
@@ -117,8 +117,8 @@ function changeText(found: WhatIf): string {
   return [...lines, ...gapsOf(found)].join('\n')
 }
 
-function outcomeText({ verdict, text }: Outcome): string {
-  return `${verdict}: ${text}`
+function outcomeText(outcome: Outcome): string {
+  return [`${outcome.verdict}: ${outcome.text}`, routingText(outcome)].filter(Boolean).join('; routed to ')
 }
 
 function changeView(changed: ChangedCase) {

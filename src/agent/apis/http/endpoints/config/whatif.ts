@@ -8,7 +8,7 @@ import { configEntryName } from '../../../../../mesh/validation/config-entry-che
 import { isConfigEntryKind, type ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
 import { restrictionWarnings } from '../../../../../mesh/validation/restrictions.ts'
 import { EntrySet, readEntry, type EntryName } from '../../../../../mesh/validation/entry-set.ts'
-import type { CallEnds, Outcome } from '../../../../../mesh/explain/outcome.ts'
+import { routingText, type CallEnds, type Outcome } from '../../../../../mesh/explain/outcome.ts'
 import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../../../mesh/explain/what-if.ts'
 import { shown } from '../../../../../mesh/names/service-name.ts'
 import type { OutcomeJson, WhatIfAnswer } from '../../../../../wire/views/ui-views.ts'
@@ -22,6 +22,7 @@ import { afterDeletion, hostSettingsNote, withHostSettings } from '../../../../s
 import { observedServices } from '../../../../state/catalog/observed-services.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { warningsForWrite, warningSource } from './write-warnings.ts'
+import { nameNotes } from './whatif-names.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../../lib/time/slices.ts'
 import { previewWrite } from '../../../../../mesh/access/preview-write.ts'
@@ -94,6 +95,7 @@ async function preview(call: Call) {
     Tried: found.tried,
     Notes: [
       ...notes,
+      ...nameNotes({ agent, caller, unfiltered }, write, before, after),
       ...restrictionWarnings(before, after),
       ...gapsOf(found),
       ...hidden,
@@ -105,8 +107,14 @@ async function preview(call: Call) {
   } satisfies WhatIfAnswer)
 }
 
-function outcomeJson({ verdict, text, targets }: Outcome): OutcomeJson {
-  return { Verdict: verdict, Text: text, ...(verdict === 'unknown' && { Targets: targets.map(each => each.target) }) }
+function outcomeJson(outcome: Outcome): OutcomeJson {
+  const { verdict, text, targets } = outcome
+  return {
+    Verdict: verdict,
+    Text: text,
+    Routing: routingText(outcome) || undefined,
+    ...(verdict === 'unknown' && { Targets: targets.map(each => each.target) }),
+  }
 }
 
 function entryOf(input: unknown, partition: string): ConfigEntry {

@@ -135,12 +135,13 @@ function withSettings(entries: ShareEntries, service: string, { hostHeader, forw
 
 /**
  * Restores the terms that an expired source had before it expired. Throws if those terms are needed but were not stored, or if the renewed
- * share would have no expiry.
+ * share would lose its expiry unasked.
  */
 function renewed(entry: ServiceIntentions, source: IntentionSource, terms: ShareTerms): IntentionSource {
   if (!hasExpired(source)) return source
   const former = grantOf(source)
-  if (terms.replace || (terms.expiresAt && (former || terms.replaceRequests))) return former ?? { ...source, description: undefined }
+  if (terms.replace || ((terms.expiresAt || terms.neverExpires) && (former || terms.replaceRequests)))
+    return former ?? { ...source, description: undefined }
   const { Advice, Command } = renewalAdvice(entry, source)
   throw new MeshError('bad-request', `${expiryText(entry, source)}; ${Advice}`, { command: Command })
 }
@@ -161,7 +162,7 @@ function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, t
     ...caller,
     description: before?.description,
     ...(access ? { permissions: access } : { action: 'allow' }),
-    expiresAt: terms.expiresAt ?? kept?.expiresAt,
+    expiresAt: terms.neverExpires ? undefined : (terms.expiresAt ?? kept?.expiresAt),
     limits: limits.length > 0 ? Object.fromEntries(limits) : undefined,
   })
 }

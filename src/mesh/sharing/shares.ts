@@ -42,6 +42,7 @@ export interface ShareTerms {
   paths?: string[] | undefined
   methods?: string[] | undefined
   expiresAt?: string | undefined
+  neverExpires?: boolean | undefined
   limits?: Quota | undefined
   replace?: boolean | undefined
   /** Like `replace`, but keeps the expiry and the limits. */
@@ -148,7 +149,10 @@ export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource,
   const [resource] = isOfCommand(entry, item) ? [] : resourcesOfItem(entry, item)
   const field = resource?.startsWith('share/') ? 'another for, or a later until' : 'a later expiresAt'
   if (resource) return { Advice: `to ${verb} it, set ${field}: kubectl edit ${kubectlName(resource)}` }
-  const ttl = hasExpiredEarly(source, nowMs) ? remainingText(source, nowMs) : '30d'
+  const leftDays = Math.ceil((expiryMsOf(source) - nowMs) / 86_400_000)
+  // `--for` counts from now, so 30 days would shorten a longer share.
+  const days = leftDays > 30 && Number.isFinite(leftDays) ? leftDays + 30 : 30
+  const ttl = hasExpiredEarly(source, nowMs) ? remainingText(source, nowMs) : `${days}d`
   const command = ['isthmus', 'share', entry.name, '--with', `${source.name}@${source.peer}`, '--for', ttl]
   if (grantOf(source)) return advise(`to ${verb} it on the same terms`, command)
   const reason = hasLostTerms(source) ? 'its paths and methods are no longer stored' : 'the caller was also denied'

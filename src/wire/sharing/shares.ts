@@ -41,6 +41,8 @@ export const ShareRequest = UnshareRequest.omit({ peers: true, lift: true }).ext
   paths: names,
   methods: names,
   ttlMs: duration('TTL').optional(),
+  /** Removes the expiry, and keeps the other terms. */
+  neverExpires: z.boolean().optional(),
   limits: Quota.optional(),
   replace: z.boolean().optional(),
   replaceRequests: z.boolean().optional(),

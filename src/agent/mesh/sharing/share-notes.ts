@@ -10,7 +10,8 @@ import { inheritedSource } from '../../../mesh/access/share.ts'
 import { quotaText } from '../../../mesh/config/quotas.ts'
 import { memberMeta } from '../../../mesh/names/service-name.ts'
 import { memberNamesOf } from '../../../mesh/sharing/share-members.ts'
-import { type PeerCaller, type ShareEntries, type ShareTerms, accessText } from '../../../mesh/sharing/shares.ts'
+import { type PeerCaller, type ShareEntries, type ShareTerms, accessText, grantsAccess, isCaller } from '../../../mesh/sharing/shares.ts'
+import { groupOf } from '../../../mesh/sharing/group-expansion.ts'
 import { termsLine } from '../../../mesh/sharing/terms-line.ts'
 
 const maxOverrides = 20
@@ -50,10 +51,14 @@ export function shareNotes(
   return [...new Map(notes.map(each => [plainText(each), each])).values()]
 }
 
-/** Names the wildcard shares from which first shares inherit terms. `entries` must be those from before the change. */
+/** Names the wildcard shares and sameness groups from which first shares inherit terms. `entries` must be those from before the change. */
 export function inheritanceNotes({ services, callers }: Shared, terms: ShareTerms, entries: ShareEntries): string[] {
   return services.flatMap(service =>
     callers.flatMap(caller => {
+      const present = entries.intentions(service)?.sources.find(each => isCaller(each, caller))
+      const group = present && grantsAccess(present) && groupOf(present)
+      if (group)
+        return `${callerText(caller)} gets a share of its own at ${service}, which will not follow the sameness group ${group}, and stays if ${caller.peer} leaves that group`
       const source = inheritedSource(entries, service, caller, terms)
       if (source === undefined) return []
       const [wildcard, kept] = [

@@ -30,6 +30,7 @@ export function readShareRequest(request: ShareTerms & { services: string[]; cal
   const [services, callers, members] = [distinct(request.services), request.callers.map(callerOf), [...new Set(request.members)]]
   if (services.length === 0 || callers.length === 0) throw badRequest('name at least one service, and one caller such as web@east')
   if (ttlMs !== undefined && ttlMs < 1000) throw badRequest('a share lasts for at least 1s')
+  if (ttlMs !== undefined && request.neverExpires) throw badRequest('give either TTL or NeverExpires')
   const unusual = paths.find(path => !/^\/[^*?#]*$/.test(path))
   if (unusual !== undefined)
     throw badRequest(`the path ${JSON.stringify(unusual)} must begin with / and have no * or query: /v1 includes all below it`)

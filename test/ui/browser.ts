@@ -58,8 +58,11 @@ export const field = (scope: Scope, label: string) => scope.getByLabel(label, { 
 export const seen = (scope: Scope, text: string | RegExp) => scope.getByText(text).first().waitFor()
 export const dialogOf = (page: Page) => page.getByRole('dialog')
 
+/** The button that makes a form's change. Its text names the action. */
+export const commitButton = (page: Page) => dialogOf(page).locator('button[type=submit]:not(:text-is("Preview"))')
+
 export async function save(page: Page): Promise<void> {
-  await press(dialogOf(page), 'Save')
+  await commitButton(page).click()
   await page.locator('dialog:not([open]), dialog [role=alert]').waitFor({ state: 'attached' })
   const [error] = await dialogOf(page).getByRole('alert').allInnerTexts()
   if (error !== undefined) throw new Error(error)

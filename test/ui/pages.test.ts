@@ -268,7 +268,7 @@ t.test('the web UI', { skip }, async t => {
     await follow(page, 'Tokens')
     await press(page, 'New token')
     await field(form, 'ledger').check()
-    await press(form, 'Save')
+    await press(form, 'Create token')
     const secret = await field(form, 'Secret').inputValue()
     await press(form, 'Close')
     await press(page, 'No description')

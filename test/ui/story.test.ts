@@ -32,7 +32,7 @@ t.test('peering, share, intention and split are made in the browser, and the cal
   await press(east, 'Accept an invitation')
   await field(eastForm, 'Name of the peer').fill('west')
   await field(eastForm, 'Invitation or peering token').press('ControlOrMeta+V')
-  await press(eastForm, 'Connect')
+  await press(eastForm, 'Accept invitation')
   await seen(westForm, 'east is connected')
   await press(westForm, 'Go to east')
   await look(west, '03-peer')

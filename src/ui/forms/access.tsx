@@ -2,12 +2,13 @@
 import { useState } from 'preact/hooks'
 import type { TokenJson, PolicyJson } from '../../wire/api/acl.ts'
 import { fillPath } from '../../wire/api/path.ts'
-import { api, withCas } from '../live/api.ts'
+import { api, readView, withCas } from '../live/api.ts'
 import { useView } from '../live/views.ts'
-import { confirmDelete, finish, Form, openDialog, type Action } from '../parts/dialog.tsx'
+import { confirmRemoval, finish, Form, openDialog, type Action } from '../parts/dialog.tsx'
 import { Check, CopyField, Field, ListField, ServiceField } from '../parts/fields.tsx'
 import { Facts } from '../parts/page.tsx'
 import { date } from '../text.ts'
+import { guardRecord, withEdits } from './conflict.ts'
 
 const exampleRules = 'service_prefix "" {\n  policy = "read"\n}\nnode_prefix "" {\n  policy = "read"\n}\n'
 const isBuiltIn = (id: string) => id.startsWith('00000000-0000-0000-0000-0000000000')
@@ -15,8 +16,25 @@ const isBuiltIn = (id: string) => id.startsWith('00000000-0000-0000-0000-0000000
 export const editToken = (before?: TokenJson) => openDialog(<TokenForm before={before} />)
 export const editPolicy = (before?: PolicyJson) => openDialog(<PolicyForm before={before} />)
 
-function deletion(kind: 'token' | 'policy', id: string, name: string, consequence: string): Action | undefined {
-  const run = () => confirmDelete(`the ${kind} ${name || id}`, consequence, () => api('DELETE', fillPath(`/v1/acl/${kind}/*`, id)))
+/** Reads a token or a policy from its list, which has no secrets. */
+function useGuarded<Stored>(kind: 'token' | 'policy', opened: Stored | undefined, read: () => Promise<Stored | undefined>) {
+  const demand = async () => {
+    const stored = await read()
+    if (!stored) throw new Error(`The ${kind} was deleted in the meantime.`)
+    return stored
+  }
+  return useState(() => opened && guardRecord<Stored>(`The ${kind}`, opened, demand))[0]
+}
+
+function deletion(
+  kind: 'token' | 'policy',
+  id: string,
+  name: string,
+  consequence: string,
+  readStored: () => Promise<{ ModifyIndex: number }>,
+): Action | undefined {
+  const remove = async () => api('DELETE', withCas(fillPath(`/v1/acl/${kind}/*`, id), (await readStored()).ModifyIndex))
+  const run = () => confirmRemoval('Delete', `the ${kind} ${name || id}`, consequence, remove)
   return isBuiltIn(id) ? undefined : { text: 'Delete', isDangerous: true, run }
 }
 
@@ -24,6 +42,9 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
   const [token, setToken] = useState<Partial<TokenJson> & { ExpirationTTL?: string }>(before ?? {})
   const [secret, setSecret] = useState('')
   const policies = useView('policies').value ?? []
+  const readStored = useGuarded('token', before, async () =>
+    (await readView('tokens', {})).find(each => each.AccessorID === before?.AccessorID),
+  )
   const linked = token.Policies ?? []
   const kept = [
     ['Roles', before?.Roles?.map(each => each.Name).join(', ')],
@@ -32,8 +53,9 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
     ['Expires', before?.ExpirationTime && date(before.ExpirationTime)],
   ] as const
   const run = async () => {
-    if (!before) return setSecret((await api('PUT', '/v1/acl/token', token)).SecretID)
-    await api('PUT', withCas(fillPath('/v1/acl/token/*', before.AccessorID), before.ModifyIndex), token)
+    if (!readStored) return setSecret((await api('PUT', '/v1/acl/token', token)).SecretID)
+    const stored = await readStored()
+    await api('PUT', withCas(fillPath('/v1/acl/token/*', stored.AccessorID), stored.ModifyIndex), withEdits(stored, before, token))
     finish('Saved the token')
   }
   if (secret) {
@@ -45,9 +67,10 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
     )
   }
   const remove =
-    before && deletion('token', before.AccessorID, before.Description, 'Programs and browsers that use it lose their access at once.')
+    before &&
+    deletion('token', before.AccessorID, before.Description, 'Programs and browsers that use it lose their access at once.', readStored!)
   return (
-    <Form title={before ? 'Edit token' : 'New token'} submit={{ text: 'Save', run }} other={remove}>
+    <Form title={before ? 'Edit token' : 'New token'} needs="acl" submit={{ text: before ? 'Save' : 'Create token', run }} other={remove}>
       <Field label="Description" value={token.Description} onChange={Description => setToken({ ...token, Description })} />
       <fieldset class="checks">
         <legend>Policies</legend>
@@ -92,13 +115,21 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
 
 function PolicyForm({ before }: { before: PolicyJson | undefined }) {
   const [policy, setPolicy] = useState<Partial<PolicyJson>>(before ?? { Rules: exampleRules })
+  const readStored = useGuarded('policy', before, async () => (await readView('policies', {})).find(each => each.ID === before?.ID))
   const run = async () => {
-    await api('PUT', before ? withCas(fillPath('/v1/acl/policy/*', before.ID), before.ModifyIndex) : '/v1/acl/policy', policy)
+    const stored = (await readStored?.()) ?? null
+    const path = stored ? withCas(fillPath('/v1/acl/policy/*', stored.ID), stored.ModifyIndex) : '/v1/acl/policy'
+    await api('PUT', path, withEdits(stored, before, policy))
     finish(`Saved the policy ${policy.Name}`)
   }
-  const remove = before && deletion('policy', before.ID, before.Name, 'Tokens and roles that have it lose its rules at once.')
+  const remove = before && deletion('policy', before.ID, before.Name, 'Tokens and roles that have it lose its rules at once.', readStored!)
   return (
-    <Form title={before ? 'Edit policy' : 'New policy'} submit={{ text: 'Save', run }} other={remove}>
+    <Form
+      title={before ? 'Edit policy' : 'New policy'}
+      needs="acl"
+      submit={{ text: before ? 'Save' : 'Create policy', run }}
+      other={remove}
+    >
       <div class="fields">
         <Field label="Name" required value={policy.Name} onChange={Name => setPolicy({ ...policy, Name })} />
         <Field label="Description" value={policy.Description} onChange={Description => setPolicy({ ...policy, Description })} />

@@ -4,15 +4,17 @@
  */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
-import type { Entry, WhatIfAnswer } from '../../wire/views/ui-views.ts'
+import type { Entry, OutcomeJson, WhatIfAnswer, WrittenResource } from '../../wire/views/ui-views.ts'
 import { fillPath } from '../../wire/api/path.ts'
+import { guardRecord } from './conflict.ts'
 import { withRemovals } from './removals.ts'
 import { entryText } from '../entries.ts'
 import { api, conflict, readEntry, withCas } from '../live/api.ts'
 import { finish, Form, type Action } from '../parts/dialog.tsx'
+import { DiffLines, diffOf } from '../parts/diff-lines.tsx'
 import { Icon } from '../parts/icon.tsx'
 import { Name, Notice, Status } from '../parts/status.tsx'
-import { counted, messageOf, number, parseName } from '../text.ts'
+import { counted, number, parseName } from '../text.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
 
 /** `before` is null for a new entry, and `after` is null for a deleted one. */
@@ -26,6 +28,8 @@ interface Previewed {
   answer: WhatIfAnswer
   /** Makes the changes by an operation of the agent, instead of writing the entries. */
   commit?: () => Promise<void>
+  /** The text of the button that makes the changes. */
+  verb?: string
 }
 
 type Plan = () => Change[] | Promise<Change[]>
@@ -57,62 +61,63 @@ export async function preview(changes: Change[], options: { Lifts?: boolean } = 
   return { changes, answer: await api('POST', '/v1/isthmus/whatif', { Write, Delete, ...options }) }
 }
 
-/** Saves the changes in order. The API has no transaction for config entries, so an error lists the entries that were already saved. */
-async function save(changes: readonly Change[]): Promise<void> {
-  for (const [i, change] of changes.entries()) {
-    const { before, after } = change
-    const cas = before?.ModifyIndex ?? 0
-    try {
-      const isDone = await (after
-        ? api('PUT', withCas('/v1/config', cas), asWritten(before, after))
-        : api('DELETE', withCas(pathOf(before!), cas)))
-      if (isDone !== true) throw conflict(titleOf(change))
-    } catch (cause) {
-      throw i === 0 ? cause : new Error(`${messageOf(cause)}\nAlready saved: ${changes.slice(0, i).map(titleOf).join(', ')}.`, { cause })
-    }
+/** Returns the `guardRecord` of an entry that a form has opened. */
+export const useGuardedEntry = <Kind extends Entry>(kind: string, name: string, opened: Kind | null) =>
+  useState(() => guardRecord(`${kind} ${name}`, opened, () => readEntry<Kind>(kind, name)))[0]
+
+/** Deletes one entry, or writes several in one transaction. */
+export async function store(changes: readonly Change[]): Promise<void> {
+  const [{ before, after }] = changes as [Change]
+  if (!after) {
+    if ((await api('DELETE', withCas(pathOf(before!), before!.ModifyIndex!))) !== true) throw conflict(titleOf(changes[0]!))
+    return
   }
-  finish(`Saved ${changes.map(titleOf).join(', ')}`)
+  const Entries = changes.map(each => ({ ...asWritten(each.before, each.after!), ModifyIndex: each.before?.ModifyIndex ?? 0 }))
+  await api('PUT', '/v1/isthmus/config', { Entries, Cas: true })
 }
 
 export function ChangeForm({
   title,
   plan,
   remove,
-  notes = [],
+  needs,
   children,
 }: {
   title: string
   plan: Plan
   remove?: Plan | undefined
-  /** Notes to show in the preview, before the agent's own notes. */
-  notes?: string[]
+  needs: WrittenResource | undefined
   children: ComponentChildren
 }) {
   const [previewed, setPreviewed] = useState<Previewed>()
   if (previewed) return <Review {...previewed} back={{ text: 'Back', run: () => setPreviewed(undefined) }} />
-  const show = (make: Plan) => async () => {
-    const { changes, answer } = await preview(await make())
-    setPreviewed({ changes, answer: { ...answer, Notes: [...notes, ...answer.Notes] } })
+  const show = (make: Plan, verb: string) => async () => {
+    const changes = await make()
+    if (changes.some(({ before, after }) => !before && !after)) throw new Error('This is deleted already.')
+    setPreviewed({ ...(await preview(changes)), verb })
   }
   return (
     <Form
       title={title}
-      submit={{ text: 'Preview', run: show(plan) }}
-      other={remove && { text: 'Delete', run: show(remove), isDangerous: true }}
+      needs={needs}
+      submit={{ text: 'Preview', run: show(plan, 'Save') }}
+      other={remove && { text: 'Delete', run: show(remove, 'Delete'), isDangerous: true }}
     >
       {children}
     </Form>
   )
 }
 
-export function Review({ changes, answer: { Changed, ChangedCount, Breaks, Tried, Notes }, commit, back }: Previewed & { back?: Action }) {
+export function Review({ changes, answer, commit, verb = 'Save', back }: Previewed & { back: Action }) {
+  const { Changed, ChangedCount, Breaks, Tried, Notes } = answer
+  const save = () => store(changes).then(() => finish(`${changes[0]!.after ? 'Saved' : 'Deleted'} ${changes.map(titleOf).join(', ')}`))
   return (
-    <Form title="What would change" submit={{ text: 'Save', run: commit ?? (() => save(changes)) }} other={back}>
+    <Form title="What would change" submit={{ text: verb, run: commit ?? save }} other={back}>
       <Notice tone={Breaks ? 'warn' : 'info'}>
         <strong>
           {number(ChangedCount)} of {counted(Tried, 'tested call')}
         </strong>{' '}
-        would get another verdict or target.
+        would get another verdict, target, weight or failover.
         {Breaks && ' Some that may currently succeed would fail.'}
       </Notice>
       <DetachedProxies entries={changes.map(({ before, after }) => (after ?? before)!)} calls={Changed} />
@@ -133,6 +138,7 @@ export function Review({ changes, answer: { Changed, ChangedCount, Breaks, Tried
                 <span class="unseen">becomes</span>
                 <Status of={After.Verdict} targets={After.Targets} />
               </span>
+              {Before.Routing !== After.Routing && <DiffLines lines={[`- ${routingOf(Before)}`, `+ ${routingOf(After)}`]} />}
               <p class="hint">{After.Text}</p>
             </li>
           ))}
@@ -140,39 +146,15 @@ export function Review({ changes, answer: { Changed, ChangedCount, Breaks, Tried
         </ul>
       )}
       {changes.map(change => (
-        <Difference {...change} />
+        <DiffLines lines={diffOf(entryText(change.before), entryText(change.after))}>
+          {change.before ? (change.after ? 'Change' : 'Delete') : 'Create'} <strong>{titleOf(change)}</strong>
+        </DiffLines>
       ))}
     </Form>
   )
 }
 
-/** Shows a diff of the entry: all lines from the first to the last that differ, with a few lines of context. */
-function Difference(change: Change) {
-  const lines = (entry: Entry | null) => (entry ? entryText(entry).split('\n') : [])
-  const [before, after] = [lines(change.before), lines(change.after)]
-  const most = Math.min(before.length, after.length)
-  let [head, tail] = [0, 0]
-  while (head < most && before[head] === after[head]) head += 1
-  while (head + tail < most && before.at(-1 - tail) === after.at(-1 - tail)) tail += 1
-  const kept = (from: number, to: number) => after.slice(Math.max(0, from), to).map(line => <span>{`  ${line}`}</span>)
-  return (
-    <figure class="difference">
-      <figcaption>
-        {change.before ? (change.after ? 'Change' : 'Delete') : 'Create'} <strong>{titleOf(change)}</strong>
-      </figcaption>
-      <pre>
-        {kept(head - 3, head)}
-        {before.slice(head, before.length - tail).map(line => (
-          <del>{`- ${line}`}</del>
-        ))}
-        {after.slice(head, after.length - tail).map(line => (
-          <ins>{`+ ${line}`}</ins>
-        ))}
-        {kept(after.length - tail, after.length - tail + 3)}
-      </pre>
-    </figure>
-  )
-}
+const routingOf = ({ Routing }: OutcomeJson) => Routing ?? 'no split and no failover'
 
 export async function toHttp(service: string): Promise<Change<Entry & { Protocol?: string }>> {
   const before = await readEntry('service-defaults', service)

@@ -6,7 +6,8 @@ import { readEntry } from '../live/api.ts'
 import { openLoaded } from '../parts/dialog.tsx'
 import { Field, Select } from '../parts/fields.tsx'
 import { messageOf } from '../text.ts'
-import { ChangeForm } from './change.tsx'
+import { ChangeForm, useGuardedEntry } from './change.tsx'
+import { withEdits } from './conflict.ts'
 
 const templates: Record<string, object> = {
   'service-defaults': { Protocol: 'http' },
@@ -32,19 +33,22 @@ export function editEntry(kind: string, name: string): void {
 function EntryForm({ kind, name, before }: { kind: string; name: string; before: Entry | null }) {
   const template = (Kind: string) => ({ kind: Kind, text: entryText(before ?? { Kind, Name: name, ...templates[Kind] }) })
   const [draft, setDraft] = useState(template(kind))
+  const readStored = useGuardedEntry(kind, name, before)
   const plan = async () => {
     const after = parse(draft.text)
     if (before && (after.Kind !== before.Kind || after.Name !== before.Name))
       throw new Error('Kind and Name cannot be changed. Create a new entry instead.')
     if (!before && (await readEntry(after.Kind, after.Name)))
       throw new Error(`${after.Kind} ${after.Name} already exists. Edit that entry.`)
-    return [{ before, after }]
+    const stored = before && (await readStored())
+    return [{ before: stored, after: withEdits(stored, before, after) }]
   }
   return (
     <ChangeForm
       title={before ? `Edit ${kind} ${name}` : 'New config entry'}
       plan={plan}
-      remove={before ? () => [{ before, after: null }] : undefined}
+      needs={name ? resourceOf(kind) : undefined}
+      remove={before ? async () => [{ before: await readStored(), after: null }] : undefined}
     >
       {!before && (
         <Select
@@ -58,6 +62,8 @@ function EntryForm({ kind, name, before }: { kind: string; name: string; before:
     </ChangeForm>
   )
 }
+
+const resourceOf = (kind: string) => (kind === 'service-intentions' ? 'intention' : kind.startsWith('service-') ? 'service' : 'mesh')
 
 function parse(text: string): Entry {
   let entry: Partial<Entry> | null

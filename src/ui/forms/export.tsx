@@ -4,7 +4,7 @@ import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import { exportsOf, type Consumer, type Exports, type Party } from '../entries.ts'
 import { readEntry } from '../live/api.ts'
 import { useOwnPartition } from '../live/partitions.ts'
-import { openDialog, openLoaded } from '../parts/dialog.tsx'
+import { openDialog, openPreview } from '../parts/dialog.tsx'
 import { GroupField, PartitionField, ServiceField } from '../parts/fields.tsx'
 import { isSame } from '../text.ts'
 import { ChangeForm, preview, Review, type Change } from './change.tsx'
@@ -35,7 +35,7 @@ function ExportForm(given: ServiceName) {
     return [{ before, after: { Kind: kind, Name: own, ...before, Services } }]
   }
   return (
-    <ChangeForm title="Export a service" plan={plan}>
+    <ChangeForm title="Export a service" needs="mesh" plan={plan}>
       <p class="muted">
         {group ? 'Each member' : 'The partition'} learns the instances of the service and their health. Its callers are denied until an
         intention allows them.
@@ -53,7 +53,7 @@ const isConsumer = ({ Peer, Partition, SamenessGroup }: Consumer, of: Party) =>
   isSame(Peer, of.peer) && isSame(Partition, of.partition) && isSame(SamenessGroup, of.group)
 
 export function removeExport(exported: Party, own: string): void {
-  openLoaded(async () => {
+  openPreview(async again => {
     const before = await readEntry<Exports>(kind, own)
     if (!before) throw new Error('No service is exported any more.')
     const Services = (before.Services ?? []).flatMap(row => {
@@ -62,6 +62,6 @@ export function removeExport(exported: Party, own: string): void {
       return Consumers.length === 0 ? [] : { ...row, Consumers }
     })
     const change: Change<Exports> = { before, after: { ...before, Services } }
-    return <Review {...await preview([change])} />
+    return <Review {...await preview([change])} verb="Remove export" back={again} />
   })
 }

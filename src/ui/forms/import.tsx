@@ -1,13 +1,16 @@
 /** The forms that import a peer's service for a caller, and withdraw that. The agent computes the change. */
+import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ImportRow } from '../../wire/sharing/imports.ts'
 import type { Entry } from '../../wire/views/ui-views.ts'
 import { api, readEntry } from '../live/api.ts'
-import { finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
+import { finish, Form, openDialog, openPreview } from '../parts/dialog.tsx'
 import { Field, ServiceField } from '../parts/fields.tsx'
 import { preview, Review } from './change.tsx'
 import { dryRun } from './dry-run.ts'
-import { portCaller, removePort } from './port.tsx'
+import { portCaller, previewPort, removePort } from './port.tsx'
+import { Review as ShareReview } from './share.tsx'
+import { unsharedNotes } from './unshared-note.ts'
 
 type Pair = Pick<ImportRow, 'Service' | 'Peer' | 'Caller'>
 
@@ -24,7 +27,9 @@ async function previewImport(method: 'PUT' | 'DELETE', { Service, Peer, Caller }
     if (StillAllowed?.length) finish(`Saved, but a wider import still lets ${Caller} call ${target}`)
     else finish(`${method === 'PUT' ? 'Imported' : 'Unimported'} ${target}`)
   }
-  return { ...(await preview(changes, { Lifts: true })), commit }
+  const previewed = await preview(changes, { Lifts: true })
+  if (method === 'PUT') previewed.answer.Notes.unshift(...(await unsharedNotes(Service, Peer, Caller)))
+  return { ...previewed, commit, verb: method === 'PUT' ? 'Import' : 'Unimport' }
 }
 
 export const addImport = (given: Pair) => openDialog(<ImportForm {...given} />)
@@ -33,9 +38,15 @@ function ImportForm({ Service, Peer, Caller }: Pair) {
   const [service, setService] = useState(Service)
   const [caller, setCaller] = useState(Caller)
   const [host, setHost] = useState('')
-  const [previewed, setPreviewed] = useState<Awaited<ReturnType<typeof previewImport>>>()
-  if (previewed) return <Review {...previewed} back={{ text: 'Back', run: () => setPreviewed(undefined) }} />
-  const run = async () => setPreviewed(await previewImport('PUT', { Service: service, Peer, Caller: caller }, host))
+  const [listen, setListen] = useState(Caller === portCaller ? 'auto' : '')
+  const [review, setReview] = useState<VNode>()
+  if (review) return review
+  const back = { text: 'Back', run: () => setReview(undefined) }
+  const run = async () => {
+    if (!listen) return setReview(<Review {...await previewImport('PUT', { Service: service, Peer, Caller: caller }, host)} back={back} />)
+    const fields = { Callers: caller === portCaller ? [] : [caller], Hosts: host ? [host] : [] }
+    setReview(<ShareReview {...await previewPort(service, Peer, listen, fields)} back={back} />)
+  }
   return (
     <Form title={`Import from ${Peer}`} submit={{ text: 'Preview', run }}>
       <p class="muted">From the first import on, only the listed services may call {Peer}.</p>
@@ -43,6 +54,14 @@ function ImportForm({ Service, Peer, Caller }: Pair) {
         <ServiceField label="Service" required placeholder="Name; may end in *" peer={Peer} value={service} onChange={setService} />
         <ServiceField label="Caller" required placeholder="Name, or * for all" peer="" value={caller} onChange={setCaller} />
       </div>
+      <Field
+        label="Port"
+        trims
+        placeholder="Optional, such as 8080, or auto"
+        hint="Opens a port on the agent's host. Every program there can call the service through it, as the caller host."
+        value={listen}
+        onChange={setListen}
+      />
       <Field label="Host name" placeholder="Optional, such as api.partner.example" value={host} onChange={setHost} />
     </Form>
   )
@@ -50,5 +69,5 @@ function ImportForm({ Service, Peer, Caller }: Pair) {
 
 export function removeImport(row: ImportRow): void {
   if (row.Caller === portCaller) return removePort(row.Service, row.Peer)
-  openLoaded(async () => <Review {...await previewImport('DELETE', row)} />)
+  openPreview(async again => <Review {...await previewImport('DELETE', row)} back={again} />)
 }

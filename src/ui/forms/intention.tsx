@@ -1,7 +1,7 @@
 /** Creates, edits and deletes one intention: one source of a service-intentions entry. The other sources stay as they are stored. */
 import { useState } from 'preact/hooks'
 import { callerOf, type Intentions, type Jwt, type Party, type Source } from '../entries.ts'
-import { conflict, readEntry } from '../live/api.ts'
+import { readEntry } from '../live/api.ts'
 import { useOwnPartition } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
@@ -10,20 +10,20 @@ import { useExpiredAt } from '../parts/partner.tsx'
 import { Notice } from '../parts/status.tsx'
 import { date, isSame } from '../text.ts'
 import { ChangeForm, toHttp, type Change } from './change.tsx'
+import { guardRecord, withEdits } from './conflict.ts'
 import { blankPermission, JwtField, PermissionsField, ProtocolCheck } from './permissions.tsx'
 import { openShare } from './share.tsx'
-import { demandLocal, isForeign, typedService } from './typed-names.ts'
+import { demandLocal, typedService } from './typed-names.ts'
 
 const kind = 'service-intentions'
 const isEqual = (a: unknown, b: unknown) => JSON.stringify(a) === JSON.stringify(b)
 
+/** Identities are case-sensitive, so `Web` and `web` are different callers. */
 function sourceIn(entry: Intentions | null, wanted: Source, own: string): Source | undefined {
   const { service, peer, partition, group } = callerOf(wanted, own)
   return entry?.Sources?.find(each => {
     const caller = callerOf(each, own)
-    return (
-      isSame(caller.service, service) && isSame(caller.peer, peer) && isSame(caller.partition, partition) && isSame(caller.group, group)
-    )
+    return caller.service === service && isSame(caller.peer, peer) && isSame(caller.partition, partition) && isSame(caller.group, group)
   })
 }
 
@@ -54,15 +54,24 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
   const isPerRequest = action === 'permissions'
   const needsHttp = (isPerRequest || jwt !== undefined) && destination !== '' && destination !== '*'
 
-  const [peers, services, cluster] = [useView('peers').value, useView('services').value, useView('cluster').value]
+  const peers = useView('peers').value
+  const [readStored] = useState(() => {
+    const textOf = (each: Intentions | null) => JSON.stringify({ ...sourceIn(each, named, own), JWT: each?.JWT }, undefined, 2)
+    return guardRecord('This intention', entry, () => readEntry<Intentions>(kind, to), textOf)
+  })
 
-  const replaceBy = async (next: Source[]): Promise<Change<Intentions>> => {
-    const before = await readEntry<Intentions>(kind, destination)
-    const present = sourceIn(before, next[0] ?? source, own)
+  const replaceBy = async (typed: Source[]): Promise<Change<Intentions>> => {
+    const before = await (stored ? readStored() : readEntry<Intentions>(kind, destination))
+    const present = sourceIn(before, typed[0] ?? source, own)
     if (present && !stored) throw new Error('This caller has an intention for this service already. Edit that one.')
-    if (!isEqual(present, stored)) throw conflict('This intention')
+    // The action and the permissions exclude each other, so an edit of one replaces both.
+    const next = typed.map(each => {
+      const { Action, Permissions } = each
+      const isEdited = !isEqual([Action, Permissions], [stored?.Action, stored?.Permissions])
+      return { ...withEdits(present ?? null, stored, each), ...(isEdited && { Action, Permissions }) }
+    })
     const changesJwt = next.length > 0 && !isEqual(jwt, entry?.JWT)
-    if (changesJwt && !isEqual(before?.JWT, entry?.JWT))
+    if (changesJwt && !stored && !isEqual(before?.JWT, entry?.JWT))
       throw new Error(`${destination} has a different JWT requirement than this form shows. Open one of its intentions to change it.`)
     const others = before?.Sources ?? []
     const Sources = present ? others.flatMap(each => (each === present ? next : each)) : [...others, ...next]
@@ -82,22 +91,12 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
       await replaceBy([{ ...source, Name: service, Peer: peer || undefined, Partition: partition, ...decision }]),
     ]
   }
-  const typedLocal = [
-    source.Peer || source.Partition || source.SamenessGroup || stored || isForeign(source.Name) ? '*' : source.Name,
-    to ? '*' : destination,
-  ]
-  const notes = [...new Set(typedLocal)]
-    .filter(
-      name =>
-        name !== '*' && cluster?.readsAll && services?.every(each => each.peer !== '' || each.partition || !isSame(each.service, name)),
-    )
-    .map(name => `No service "${name}" is registered in this cluster. Check the name.`)
 
   return (
     <ChangeForm
       title={stored ? 'Edit intention' : 'New intention'}
       plan={plan}
-      notes={notes}
+      needs="intention"
       remove={stored && (async () => [await replaceBy([])])}
     >
       {stored && expiredAt && (

@@ -1,13 +1,14 @@
 /** Writes and deletes a key of the key-value store, by check-and-set. A write preserves the key's flags and lock. */
 import { useState } from 'preact/hooks'
+import { Refusal } from '../../wire/views/field-names.ts'
 import type { KeyView } from '../../wire/views/ui-views.ts'
 import { fillPath } from '../../wire/api/path.ts'
-import { api, conflict, withCas } from '../live/api.ts'
-import { confirmDelete, finish, Form, openDialog } from '../parts/dialog.tsx'
+import { api, conflict, readView, withCas } from '../live/api.ts'
+import { confirmRemoval, finish, Form, openDialog } from '../parts/dialog.tsx'
 import { Field } from '../parts/fields.tsx'
 import { go } from '../route.ts'
-import { messageOf } from '../text.ts'
 import { withQuery } from '../live/views.ts'
+import { guardRecord } from './conflict.ts'
 
 /** Returns the key's value as text, or undefined if it is not valid UTF-8. */
 export function textOf({ base64 }: KeyView): string | undefined {
@@ -19,7 +20,7 @@ export function textOf({ base64 }: KeyView): string | undefined {
 }
 
 /** Writes `text`, or deletes the key if `text` is undefined. Returns false if the key has changed since `before` was read. */
-async function write(key: string, before: KeyView | undefined, text?: string): Promise<boolean> {
+async function write(key: string, before: KeyView | null, text?: string): Promise<boolean> {
   const { modifyIndex = 0, flags = '0' } = before ?? {}
   const fitsInPath = !/[^\p{L}\p{M}\p{N}\p{P}\p{S} ]|(?:^|\/)\.{1,2}(?:\/|$)|^\/|\/\//u.test(key)
   if (fitsInPath) {
@@ -36,16 +37,33 @@ async function write(key: string, before: KeyView | undefined, text?: string): P
     await api('PUT', '/v1/txn', JSON.stringify([{ KV: { Flags: 0, ...change, Key: key, Index: modifyIndex } }]).replace('0', flags))
     return true
   } catch (error) {
-    if (messageOf(error).includes('index is stale')) return false
+    if (error instanceof Refusal && error.status === 409) return false
     throw error
   }
 }
 
 export const editKey = (name: string, before?: KeyView) => openDialog(<KeyForm name={name} before={before} />)
 
-export function deleteKey(name: string, before: KeyView): void {
-  confirmDelete(`the key ${name}`, 'Its value cannot be restored.', async () => {
-    if (!(await write(name, before))) throw conflict('The key')
+const guardKey = (name: string, opened: KeyView) =>
+  guardRecord<KeyView | null>(
+    'The key',
+    opened,
+    () => readView('key', { name }),
+    key => (key ? (textOf(key) ?? key.base64) : ''),
+  )
+
+/** A text area turns every line ending into LF. This gives each line its stored ending back, and new lines the last stored one. */
+function withEndingsOf(stored: string, text: string): string {
+  const lines = [...stored.matchAll(/([^\r\n]*)(\r\n?|\n)/gy)]
+  const unused = Map.groupBy(lines.toReversed(), ([, line]) => line)
+  return text.replaceAll(/([^\r\n]*)(?:\r\n?|\n)/gy, (_, line: string) => line + ((unused.get(line)?.pop() ?? lines.at(-1))?.[2] ?? '\n'))
+}
+
+export function deleteKey(name: string, opened: KeyView): void {
+  const readStored = guardKey(name, opened)
+  confirmRemoval('Delete', `the key ${name}`, 'Its value cannot be restored.', async () => {
+    const stored = await readStored()
+    if (stored && !(await write(name, stored))) throw conflict('The key')
     go('kv', { prefix: name.slice(0, name.lastIndexOf('/') + 1) })
   })
 }
@@ -54,11 +72,11 @@ function KeyForm({ name, before }: { name: string; before: KeyView | undefined }
   const stored = (before && textOf(before)) ?? ''
   const [key, setKey] = useState(name)
   const [text, setText] = useState(stored)
+  const [readStored] = useState(() => before && guardKey(name, before))
   const run = async () => {
-    // A text area turns CR LF into LF, so restore the line endings if the stored value used only CR LF.
-    const hasCrLf = stored.includes('\r\n') && !/(?<!\r)\n/.test(stored)
-    const isDone = await write(key, before, hasCrLf ? text.replaceAll(/\r?\n/g, '\r\n') : text)
-    if (!isDone) throw before ? conflict('The key') : new Error('This key already exists. Open it to change its value.')
+    const isDone = await write(key, (await readStored?.()) ?? null, withEndingsOf(stored, text))
+    if (!isDone)
+      throw before ? conflict('The key') : new Error('This key already exists. Choose another name, or open that key to change its value.')
     finish(`Saved ${key}`)
     go('key', { name: key })
   }

@@ -6,13 +6,15 @@ import { statedName } from '../../mesh/peering/partner-meta.ts'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import { fillPath } from '../../wire/api/path.ts'
 import type { InviteResult } from '../../wire/sharing/invitation.ts'
-import { api } from '../live/api.ts'
+import { Refusal } from '../../wire/views/field-names.ts'
+import { api, readView, withCas } from '../live/api.ts'
 import { useView } from '../live/views.ts'
-import { finish, Form, openDialog } from '../parts/dialog.tsx'
-import { CopyField, Field } from '../parts/fields.tsx'
+import { confirmRemoval, finish, Form, openDialog } from '../parts/dialog.tsx'
+import { Check, CopyField, Field } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
 import { go } from '../route.ts'
 import { date, words } from '../text.ts'
+import { guardRecord } from './conflict.ts'
 
 const nameHint = 'What this cluster calls the other one: lower-case letters, digits and dashes.'
 
@@ -26,18 +28,55 @@ export const invite = (name?: string) => openDialog(<InviteForm name={name} />)
 export const createPeeringToken = ({ name, meta }: Known) => openDialog(<TokenForm name={name} meta={meta} />)
 export const enterPeeringToken = ({ name, meta }: Known) => openDialog(<EstablishForm name={name} meta={meta} />)
 
+/** Returns the `guardRecord` of a peering. It compares which cluster has the name, and ignores the stream's figures. */
+function guardPeering(opened: Peering) {
+  const read = async () => {
+    const stored = await readView('peer', { name: opened.name })
+    if (!stored) throw new Error(`The partner ${opened.name} was deleted in the meantime.`)
+    return stored
+  }
+  const textOf = ({ id, peerId, remote, hold, meta }: Peering) =>
+    JSON.stringify({ ID: id, PeerID: peerId || undefined, Datacenter: remote.datacenter, Hold: hold, Meta: meta }, undefined, 2)
+  return guardRecord(`The partner ${opened.name}`, opened, read, textOf)
+}
+
+export function deletePeering(peering: Peering): void {
+  const readStored = guardPeering(peering)
+  const consequence =
+    'Calls between the two clusters stop, and the imported services are removed. Shares and ports stay. To connect again, you need a new invitation.'
+  confirmRemoval('Delete', `the peering with ${peering.name}`, consequence, async () => {
+    await api('DELETE', withCas(fillPath('/v1/peering/*', peering.name), (await readStored()).modifyIndex))
+    go('peers')
+  })
+}
+
+export function offboard(peering: Peering): void {
+  const readStored = guardPeering(peering)
+  const consequence = peering.isGuest
+    ? 'Its connections are closed, and its callers, shares and limits are removed.'
+    : 'The peering, its shares, imports and limits are removed, and its ports are closed.'
+  let hasBegun = false
+  confirmRemoval('Offboard', peering.name, consequence, async () => {
+    // The peering is deleted first, so a retry must not need it.
+    const isGone = hasBegun && !(await readView('peer', { name: peering.name }))
+    const path = isGone ? '/v1/isthmus/offboard' : withCas('/v1/isthmus/offboard', (await readStored()).modifyIndex)
+    hasBegun = true
+    await api('POST', path, { Peer: peering.name })
+    go('peers')
+  })
+}
+
 export function confirmPartner(peering: Peering): void {
-  const { name, hold } = peering
+  const { name } = peering
+  const readStored = guardPeering(peering)
   const run = async () => {
-    await api(
-      'PUT',
-      fillPath('/v1/isthmus/partners/*', name),
-      hold === 'misnamed' ? { CallsItself: statedName(peering) } : { Inherit: true },
-    )
+    const stored = await readStored()
+    const body = stored.hold === 'misnamed' ? { CallsItself: statedName(stored) } : { Inherit: true }
+    await api('PUT', withCas(fillPath('/v1/isthmus/partners/*', name), stored.modifyIndex), body)
     finish(`Confirmed ${name}`)
   }
   openDialog(
-    <Form title={`Confirm ${name}?`} submit={{ text: 'Confirm', run, isDangerous: true }}>
+    <Form title={`Confirm ${name}?`} submit={{ text: 'Confirm partner', run, isDangerous: true }}>
       <p>
         {name} is held, because {holdCause(peering)}. If you confirm it, the new partner gets everything that is shared with {name}, and
         receives the calls to {name}.
@@ -48,10 +87,12 @@ export function confirmPartner(peering: Peering): void {
 
 function usePeerName(known: Known) {
   const [name, setName] = useState(known.name ?? '')
-  const peers = useView('peers').value ?? []
-  const request = () => {
-    if (!known.name && peers.some(each => each.id === name))
-      throw new Error(`The peer ${name} already exists. Use a new token on its page.`)
+  const request = async () => {
+    // The token may lack `peering:read`.
+    const stored = known.name ? null : await readView('peer', { name }).catch(() => null)
+    // An invitation that could not be accepted may have left a pending peering, which a retry completes.
+    if (stored && !(stored.state === 'PENDING' && stored.peerId))
+      throw new Error(`The partner ${name} already exists. Choose another name, or renew the peering on its page.`)
     return { PeerName: name, Meta: known.meta }
   }
   const field = <Field label="Name of the peer" required disabled={!!known.name} hint={nameHint} value={name} onChange={setName} />
@@ -61,7 +102,17 @@ function usePeerName(known: Known) {
 function InviteForm(known: Known) {
   const { name, field, request } = usePeerName(known)
   const [made, setMade] = useState<InviteResult>()
-  const run = async () => setMade(await api('POST', '/v1/isthmus/invitations', { PeerName: request().PeerName }))
+  // Both hold a name, so that a confirmation does not pass to a name that is typed later.
+  const [usedName, setUsedName] = useState<string>()
+  const [renewedName, setRenewedName] = useState<string>()
+  const run = async () => {
+    try {
+      setMade(await api('POST', '/v1/isthmus/invitations', { PeerName: (await request()).PeerName, Renew: renewedName === name }))
+    } catch (error) {
+      if (error instanceof Refusal && error.reason === 'name-in-use') setUsedName(name)
+      throw error
+    }
+  }
   if (made)
     return (
       <Secret label="Invitation" name={name} value={made.Invitation} isNew={!known.name} warnings={made.Warnings}>
@@ -77,6 +128,11 @@ function InviteForm(known: Known) {
     >
       <p>The partner will dial this cluster. If it runs Consul, create a token instead.</p>
       {field}
+      {usedName === name && (
+        <Check checked={renewedName === name} onChange={is => setRenewedName(is ? name : undefined)}>
+          This is the same partner. Whoever accepts the invitation gets the shares and imports of {name}.
+        </Check>
+      )}
     </Form>
   )
 }
@@ -110,7 +166,7 @@ function TokenForm(known: Known) {
   const [made, setMade] = useState('')
   const run = async () => {
     const answer = await api('POST', '/v1/peering/token', {
-      ...request(),
+      ...(await request()),
       ServerExternalAddresses: words(addresses),
     })
     setMade(answer.PeeringToken)
@@ -141,12 +197,13 @@ function EstablishForm(known: Known) {
   const [token, setToken] = useState('')
   const [invitedAs, setInvitedAs] = useState('')
   const run = async () => {
-    const { Warnings = [] } = await api('POST', '/v1/peering/establish', { ...request(), PeeringToken: token.trim(), InvitedAs: invitedAs })
+    const body = { ...(await request()), PeeringToken: token.trim(), InvitedAs: invitedAs, DiscardOnFailure: true }
+    const { Warnings = [] } = await api('POST', '/v1/peering/establish', body)
     finish([`Established the peering with ${name}`, ...Warnings].join('. '))
     go('peer', { name })
   }
   return (
-    <Form title="Accept an invitation" submit={{ text: 'Connect', run }}>
+    <Form title="Accept an invitation" submit={{ text: 'Accept invitation', run }}>
       {field}
       <Field
         label="Invitation or peering token"

@@ -3,17 +3,19 @@
  * and the preview shows its dry run.
  */
 import { useState } from 'preact/hooks'
+import type { GuestView } from '../../wire/sharing/guests.ts'
 import { withFieldNames } from '../../wire/views/field-names.ts'
 import type { ServiceName } from '../../mesh/explain/why-report.ts'
 import type { ShareResult, ShareRow } from '../../wire/sharing/shares.ts'
 import type { ServiceRow } from '../../wire/views/ui-views.ts'
 import { api, readEntry } from '../live/api.ts'
 import { useView } from '../live/views.ts'
-import { finish, Form, openDialog, openLoaded, type Action } from '../parts/dialog.tsx'
+import { finish, Form, openDialog, openLoaded, openPreview, type Action } from '../parts/dialog.tsx'
 import { DiffLines } from '../parts/diff-lines.tsx'
 import { Field, PeerField, Select, ServiceField } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
 import { date, isSame, nameText, words } from '../text.ts'
+import { guardRecord } from './conflict.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
 import { dryRun } from './dry-run.ts'
 import { demandLocal, typedService } from './typed-names.ts'
@@ -23,16 +25,18 @@ export const sharesPath = '/v1/isthmus/shares'
 export const appsPath = '/v1/isthmus/apps'
 
 const lifetimes = [
-  ['', 'No new expiry'],
   ['1h', '1 hour'],
   ['24h', '1 day'],
   ['168h', '7 days'],
   ['720h', '30 days'],
   ['8760h', '1 year'],
 ] as const
+const never = 'never'
 
 interface Previewed extends ShareResult {
   service: string
+  /** The text of the button that makes the change. */
+  verb: string
   save: () => Promise<void>
 }
 
@@ -42,6 +46,7 @@ async function preview(method: 'PUT' | 'DELETE', service: string, terms: object,
   return {
     ...planned,
     service,
+    verb: method === 'PUT' ? 'Share' : 'Unshare',
     save: () =>
       save().then(({ IsStillOpen }) =>
         finish(IsStillOpen ? `Saved, but the caller can still call ${service}` : `${method === 'PUT' ? 'Shared' : 'Unshared'} ${service}`),
@@ -49,7 +54,13 @@ async function preview(method: 'PUT' | 'DELETE', service: string, terms: object,
   }
 }
 
-export const addShare = (service: string, peer: string) => openDialog(<ShareForm service={service} caller="host" peer={peer} />)
+export function addShare(service: string, peer: string): void {
+  openLoaded(async () => {
+    // The token may lack `peering:read`.
+    const list = await api('GET', '/v1/isthmus/guests').catch(() => undefined)
+    return <ShareForm service={service} caller="" peer={peer} guests={list?.Guests} />
+  })
+}
 
 export const isExpired = ({ State }: ShareRow) => State === 'expired'
 
@@ -61,13 +72,14 @@ export const editShare = (row: ShareRow, renews = isExpired(row)) =>
 export function openShare(service: string, { service: caller, peer }: ServiceName): void {
   openLoaded(async () => {
     const rows = await api('GET', sharesPath)
-    const row = rows.find(each => isExpired(each) && isSame(each.Service, service) && isSame(each.Caller, caller) && each.Peer === peer)
+    const row = rows.find(each => isExpired(each) && isSame(each.Service, service) && each.Caller === caller && each.Peer === peer)
     return <ShareForm service={service} caller={caller} peer={peer} row={row} renews={row !== undefined} />
   })
 }
 
 export function removeShare({ Service, Caller, Peer }: ShareRow): void {
-  openLoaded(async () => <Review {...await preview('DELETE', Service, Caller ? { Callers: [`${Caller}@${Peer}`] } : { Peers: [Peer] })} />)
+  const callers = Caller ? { Callers: [`${Caller}@${Peer}`] } : { Peers: [Peer] }
+  openPreview(async again => <Review {...await preview('DELETE', Service, callers)} back={again} />)
 }
 
 interface ShareFormProps {
@@ -77,9 +89,10 @@ interface ShareFormProps {
   /** The share to change. Only the terms that the user edits are sent, so the others stay exactly as they are. */
   row?: ShareRow | undefined
   renews?: boolean
+  guests?: GuestView[] | undefined
 }
 
-function ShareForm({ row, renews, ...given }: ShareFormProps) {
+function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
   const initial = {
     paths: row?.Paths?.join(' ') ?? '',
     methods: row?.Methods?.join(' ') ?? '',
@@ -96,6 +109,7 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
     source: '',
     ttl: renews ? '720h' : '',
   })
+  const [readStored] = useState(() => row && guardShare(row))
   const [previewed, setPreviewed] = useState<Previewed>()
   const peers = useView('peers').value
   const services = useView('services').value
@@ -104,24 +118,31 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
     value: fields[name],
     onChange: (value: string) => setFields(now => ({ ...now, [name]: value })),
   })
+  const guestCallers = guests?.find(each => each.Name === fields.peer)?.Callers.map(each => each.Name)
+  const defaultCaller = guestCallers?.[0] ?? 'host'
+  // A renewal adds to the time that the share has left, so that it never shortens the share.
+  const extendsExpiry = Boolean(renews && row?.ExpiresAt && !isExpired(row))
   const isApp = fields.url !== ''
   const isTls = /^https:/i.test(fields.url)
   const run = async () => {
-    const { service, caller, peer, paths, methods, ttl, rate, concurrency } = fields
+    const { service, peer, paths, methods, ttl, rate, concurrency } = fields
+    const caller = fields.caller || defaultCaller
     if (service !== given.service) demandLocal(service, 'Name a service of this cluster.')
     if (service !== given.service && !isApp) await demandKnown(service, services)
     if (!/^\d*\.?\d+$/.test(rate || '0')) throw new Error(`"${rate}" is not a rate. Write a number of requests per second, such as 100.`)
     if (!/^\d*$/.test(concurrency)) throw new Error(`"${concurrency}" is not a number of requests. Write a whole number, such as 20.`)
     const isEdited = (name: keyof typeof initial) => fields[name] !== initial[name]
+    const stored = await readStored?.()
+    const leftS = extendsExpiry ? Math.max(0, Math.ceil((Date.parse(stored!.ExpiresAt) - Date.now()) / 1000) || 0) : 0
     const requests = {
-      Paths: isEdited('paths') ? words(paths) : row?.Paths,
-      Methods: words(methods.toUpperCase()),
+      Paths: isEdited('paths') ? words(paths) : stored?.Paths,
+      Methods: isEdited('methods') ? words(methods.toUpperCase()) : stored?.Methods,
       ReplaceRequests: row !== undefined,
     }
     const terms = {
       Callers: [nameText(row ? { service: caller, peer } : typedService({ service: caller, peer }, peers))],
       ...((isEdited('paths') || isEdited('methods')) && requests),
-      ...(ttl && { TTL: ttl }),
+      ...(ttl === never ? { NeverExpires: true } : ttl && { TTL: `${ttl}${leftS}s` }),
       Limits: {
         ...(isEdited('rate') && { RequestsPerSecond: Number(rate), RequestsMaxBurst: 0 }),
         ...(isEdited('concurrency') && { MaxConcurrentRequests: Number(concurrency) }),
@@ -138,11 +159,11 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
       : undefined
     const planned = await preview('PUT', service, terms, app)
     // This follows the dry run, so that Save notices every later change.
-    if (row) await demandUnchanged(row)
-    setPreviewed(planned)
+    await readStored?.()
+    setPreviewed(row ? { ...planned, verb: renews ? 'Renew' : 'Save' } : planned)
   }
   return (
-    <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : 'New share'} submit={{ text: 'Preview', run }}>
+    <Form title={row ? `${renews ? 'Renew' : 'Edit'} share` : 'New share'} needs="mesh" submit={{ text: 'Preview', run }}>
       {row ? (
         <PresentTerms {...row} />
       ) : (
@@ -174,10 +195,10 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
           <div class="fields">
             <Field
               label="Caller"
-              required
               trims
-              placeholder="Name, or * for all"
-              hint="Calls through import --listen come from host."
+              placeholder={defaultCaller}
+              suggestions={guestCallers}
+              hint={`A name, or * for all. ${guestCallers ? `The guest has ${guestCallers.join(', ') || 'none'}.` : "Calls through the partner's ports come from host."}`}
               {...bind('caller')}
             />
             <PeerField label="Peer" required {...bind('peer')} />
@@ -192,17 +213,29 @@ function ShareForm({ row, renews, ...given }: ShareFormProps) {
         <Field label="Requests per second" trims placeholder="For each instance" {...bind('rate')} />
         <Field label="Concurrent requests" trims placeholder="For each instance" {...bind('concurrency')} />
       </div>
-      <Select label="Expires after" options={renews ? lifetimes.slice(1) : lifetimes} {...bind('ttl')} />
+      <Select
+        label={extendsExpiry ? 'Extend by' : 'Expires after'}
+        options={[
+          ...(renews ? [] : [['', 'No new expiry'] as const]),
+          ...lifetimes,
+          ...(row?.ExpiresAt ? [[never, 'Remove the expiry'] as const] : []),
+        ]}
+        {...bind('ttl')}
+      />
     </Form>
   )
 }
 
-/** Throws if the share was ended or has other rules than the form began with, because an edit would undo that change. */
-async function demandUnchanged(row: ShareRow): Promise<void> {
-  const rulesOf = (each: ShareRow | undefined) => JSON.stringify([each?.State, each?.Paths, each?.Methods])
-  const rows = await api('GET', sharesPath)
-  const stored = rows.find(({ Service, Caller, Peer }) => Service === row.Service && Caller === row.Caller && Peer === row.Peer)
-  if (rulesOf(stored) !== rulesOf(row)) throw new Error('The share has changed or ended since this form opened. Close the form to see it.')
+/** Returns the `guardRecord` of a share. It always throws for a share that was revoked, because an edit would undo that. */
+function guardShare(row: ShareRow) {
+  const read = async () => {
+    const rows = await api('GET', sharesPath)
+    const stored = rows.find(({ Service, Caller, Peer }) => Service === row.Service && Caller === row.Caller && Peer === row.Peer)
+    if (stored && (stored.State === row.State || ['active', 'expired'].includes(stored.State))) return stored
+    throw new Error('The share has ended since this form opened. To allow the caller again, create a new share.')
+  }
+  const textOf = ({ Access, Limits, ExpiresAt }: ShareRow) => `Access: ${Access}\nLimits: ${Limits || 'none'}\nExpires: ${date(ExpiresAt)}`
+  return guardRecord('The share', row, read, textOf)
 }
 
 /** Throws if the name has neither instances nor a config entry. `services` is undefined if the token may not list them. */
@@ -214,13 +247,19 @@ async function demandKnown(service: string, services: readonly ServiceRow[] | un
 }
 
 function PresentTerms(row: ShareRow) {
-  const { Service, Caller, Peer, Access, ExpiresAt, Paths } = row
+  const { Service, Caller, Peer, Access, ExpiresAt, Paths, Group } = row
   const expiry = ExpiresAt ? `${isExpired(row) ? 'expired' : 'expires'} on ${date(ExpiresAt)}` : 'does not expire'
   return (
     <>
       <p class="muted">
         The share of {Service} with {Caller}@{Peer} {expiry}. Terms that you do not change stay as they are.
       </p>
+      {Group && (
+        <Notice tone="warn">
+          The sameness group {Group} grants this share. A change here gives {Peer} a share of its own, which stays if {Peer} leaves the
+          group. To change it for all members, close this form and select the caller's name.
+        </Notice>
+      )}
       {Paths === undefined && (
         <Notice tone="warn">This form cannot show the rules of the share: {Access}. Paths or methods that you enter replace them.</Notice>
       )}
@@ -228,9 +267,9 @@ function PresentTerms(row: ShareRow) {
   )
 }
 
-export function Review({ service, Diff, Warnings, Commands, save, back }: Previewed & { back?: Action }) {
+export function Review({ service, verb, Diff, Warnings, Commands, save, back }: Previewed & { back: Action }) {
   return (
-    <Form title="What would change" submit={{ text: 'Save', run: save }} other={back}>
+    <Form title="What would change" submit={{ text: verb, run: save }} other={back}>
       <DetachedProxies entries={[{ Kind: 'service-intentions', Name: service }]} calls={[]} />
       {Warnings.map(warning => (
         <Notice tone="warn">{withFieldNames(warning, Commands)}</Notice>

@@ -6,7 +6,7 @@ import { useHasPartitions } from '../live/partitions.ts'
 import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
 import { Field, ListField, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
-import { ChangeForm, toHttp } from './change.tsx'
+import { ChangeForm, toHttp, useGuardedEntry } from './change.tsx'
 import { ProtocolCheck } from './permissions.tsx'
 import { typedService } from './typed-names.ts'
 
@@ -31,15 +31,18 @@ function SplitForm({ service, peer, before }: { service: string; peer: string | 
     const typed = typedService({ service: share.Service, peer: share.Peer ?? '', partition: share.Partition }, peers)
     return { ...share, Service: typed.service, Peer: typed.peer || undefined, Partition: typed.partition }
   }
+  const readStored = useGuardedEntry(kind, service, before)
+  const remove = async () => [{ before: await readStored(), after: null }]
   const plan = async () => {
     if (total !== 100) throw new Error('The shares must be numbers that add up to 100.')
+    const stored = await readStored()
     return [
       ...(becomesHttp ? [await toHttp(service)] : []),
-      { before, after: { Kind: kind, Name: service, ...before, Splits: Splits.map(withPeer) } },
+      { before: stored, after: { Kind: kind, Name: service, ...stored, Splits: Splits.map(withPeer) } },
     ]
   }
   return (
-    <ChangeForm title={`Split the traffic of ${service}`} plan={plan} remove={before ? () => [{ before, after: null }] : undefined}>
+    <ChangeForm title={`Split the traffic of ${service}`} plan={plan} needs="service" remove={before ? remove : undefined}>
       <p class="muted">
         Applies to callers whose upstream is <bdi>{service}</bdi> in this {place}. The shares add up to {total || 0} %.
       </p>

@@ -48,7 +48,7 @@ export function withCas<Path extends string>(path: Path, modifyIndex: number): P
   return withQuery(path, { cas: String(modifyIndex) })
 }
 
-async function readView<Name extends ViewName>(name: Name, parameters: Parameters): Promise<Views[Name]> {
+export async function readView<Name extends ViewName>(name: Name, parameters: Parameters): Promise<Views[Name]> {
   const key = withQuery(name, parameters)
   const { views } = await api('GET', withQuery(viewsPath, { view: `:${key}` }))
   const { value, error } = applyUpdate(undefined, views[key]!)
@@ -61,5 +61,5 @@ export async function readEntry<Kind extends Entry>(kind: string, name: string):
 }
 
 export function conflict(what: string): Error {
-  return new Error(`${what} was changed in the meantime, and was not overwritten. Close this form and open it again.`)
+  return new Error(`${what} was changed in the meantime, and nothing was saved. Check the change, and try again.`)
 }

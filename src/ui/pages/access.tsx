@@ -5,6 +5,7 @@ import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Tabs } from '../parts/page.tsx'
 import { Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { href, type Route } from '../route.ts'
 import { date } from '../text.ts'
 
@@ -32,9 +33,9 @@ export function AccessPage({ get }: Route) {
       title="Access"
       about={about}
       actions={
-        <button type="button" class="primary" onClick={() => (isTokens ? editToken() : editPolicy())}>
+        <WriteButton needs="acl" class="primary" onClick={() => (isTokens ? editToken() : editPolicy())}>
           New {isTokens ? 'token' : 'policy'}
-        </button>
+        </WriteButton>
       }
     >
       <Tabs tabs={['Tokens', 'Policies']} current={isTokens ? 'Tokens' : 'Policies'} href={tab => href('access', { tab })} />

@@ -3,19 +3,22 @@ import type { AppRow } from '../../wire/sharing/apps.ts'
 import { addShare, appsPath } from '../forms/share.tsx'
 import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
-import { confirmDelete } from '../parts/dialog.tsx'
+import { confirmRemoval } from '../parts/dialog.tsx'
 import { Card, Empty, Show } from '../parts/page.tsx'
 import { ServiceLink } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 
 function Remove({ Name, IsShared }: AppRow) {
   if (IsShared) return null
   const remove = () =>
-    confirmDelete(`the app ${Name}`, 'Its sidecar stops. The program itself keeps running.', () => api('DELETE', appsPath, { Name }))
+    confirmRemoval('Remove', `the app ${Name}`, 'Its sidecar stops. The program itself keeps running.', () =>
+      api('DELETE', appsPath, { Name }),
+    )
   return (
-    <button type="button" class="small" aria-label={`Remove ${Name}`} onClick={remove}>
+    <WriteButton needs="mesh" class="small" aria-label={`Remove ${Name}`} onClick={remove}>
       Remove
-    </button>
+    </WriteButton>
   )
 }
 
@@ -24,9 +27,9 @@ export function AppsCard() {
     <Card
       title="Apps"
       actions={
-        <button type="button" onClick={() => addShare('', '')}>
+        <WriteButton needs="mesh" onClick={() => addShare('', '')}>
           Share an app
-        </button>
+        </WriteButton>
       }
     >
       <Show view={useView('apps')}>

@@ -3,16 +3,20 @@ import { editEntry } from '../forms/entry.tsx'
 import { useView } from '../live/views.ts'
 import { Empty, Page, Show, Unreadable } from '../parts/page.tsx'
 import { Table } from '../parts/table.tsx'
+import { useMayWrite } from '../parts/write-button.tsx'
 
 export function ConfigPage() {
+  const mayWrite = [useMayWrite('service'), useMayWrite('intention'), useMayWrite('mesh')].includes(true)
   return (
     <Page
       title="Config entries"
       about="Protocols, routes, failover, JWT providers and more. Each change is previewed."
       actions={
-        <button type="button" class="primary" onClick={() => editEntry('service-defaults', '')}>
-          New entry
-        </button>
+        mayWrite && (
+          <button type="button" class="primary" onClick={() => editEntry('service-defaults', '')}>
+            New entry
+          </button>
+        )
       }
     >
       <Unreadable resource="intention" what="entries with intentions" />

@@ -6,6 +6,7 @@ import { useView } from '../live/views.ts'
 import { Card, Empty, Show } from '../parts/page.tsx'
 import { ServiceLink } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { isSame } from '../text.ts'
 
 export function ExportsCard({ service }: { service: string }) {
@@ -18,9 +19,9 @@ export function ExportsCard({ service }: { service: string }) {
     <Card
       title={hasGroups ? 'Exports to partitions and sameness groups' : 'Exports to partitions'}
       actions={
-        <button type="button" onClick={() => addExport({ service, peer: '' })}>
+        <WriteButton needs="mesh" onClick={() => addExport({ service, peer: '' })}>
           New export
-        </button>
+        </WriteButton>
       }
     >
       <Show view={view}>
@@ -37,14 +38,14 @@ export function ExportsCard({ service }: { service: string }) {
                 title: 'Actions',
                 class: 'buttons',
                 cell: row => (
-                  <button
-                    type="button"
+                  <WriteButton
+                    needs="mesh"
                     class="small"
                     aria-label={`Remove the export of ${row.service} to ${row.group ?? row.partition}`}
                     onClick={() => removeExport(row, own)}
                   >
                     Remove
-                  </button>
+                  </WriteButton>
                 ),
               },
             ]}

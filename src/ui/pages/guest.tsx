@@ -6,33 +6,28 @@ import { useEffect, useState } from 'preact/hooks'
 import type { Peering } from '../../mesh/peering/peering.ts'
 import type { GuestCertificate, GuestView } from '../../wire/sharing/guests.ts'
 import { addCredential, removeCredential, showInstructions } from '../forms/guest.tsx'
+import { offboard } from '../forms/peering.tsx'
 import { api } from '../live/api.ts'
 import type { Loaded } from '../live/feed.ts'
 import { useView, withQuery } from '../live/views.ts'
-import { confirmDelete } from '../parts/dialog.tsx'
 import { Card, Empty, Show } from '../parts/page.tsx'
 import { PartnerProblems } from '../parts/partner.tsx'
 import { Notice } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { UsageCard } from '../parts/usage.tsx'
-import { go } from '../route.ts'
+import { WriteButton } from '../parts/write-button.tsx'
 import { date, messageOf } from '../text.ts'
 import { SharesCard } from './shares.tsx'
 
-export function GuestActions({ name }: Peering) {
-  const remove = () =>
-    confirmDelete(`the guest ${name}`, 'Its connections are closed, and its callers, shares and limits are removed.', async () => {
-      await api('POST', '/v1/isthmus/offboard', { Peer: name })
-      go('peers')
-    })
+export function GuestActions(peering: Peering) {
   return (
     <>
-      <button type="button" onClick={() => showInstructions(name)}>
+      <button type="button" onClick={() => showInstructions(peering.name)}>
         Instructions
       </button>
-      <button type="button" class="danger" onClick={remove}>
-        Delete
-      </button>
+      <WriteButton needs="peering" class="danger" onClick={() => offboard(peering)}>
+        Offboard
+      </WriteButton>
     </>
   )
 }
@@ -80,9 +75,9 @@ function Details(guest: GuestView) {
     ...CAs.map(ca => certificateRow('', 'CA', ca)),
   ]
   const add = (
-    <button type="button" onClick={() => addCredential(guest)}>
+    <WriteButton needs="peering" onClick={() => addCredential(guest)}>
       Add a certificate
-    </button>
+    </WriteButton>
   )
   return (
     <>
@@ -101,9 +96,14 @@ function Details(guest: GuestView) {
               title: 'Actions',
               class: 'buttons',
               cell: ({ what, credential }) => (
-                <button type="button" class="small" aria-label={`Remove ${what}`} onClick={() => removeCredential(guest, what, credential)}>
+                <WriteButton
+                  needs="peering"
+                  class="small"
+                  aria-label={`Remove ${what}`}
+                  onClick={() => removeCredential(guest, what, credential)}
+                >
                   Remove
-                </button>
+                </WriteButton>
               ),
             },
           ]}

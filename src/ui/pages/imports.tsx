@@ -6,14 +6,16 @@ import { addImport, removeImport } from '../forms/import.tsx'
 import { addPort, portCaller } from '../forms/port.tsx'
 import { useView } from '../live/views.ts'
 import { Card, Empty, Show } from '../parts/page.tsx'
-import { LastCall } from '../parts/partner.tsx'
+import { LastCall, usePartner } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { date, visible } from '../text.ts'
 
 const ended = { expired: 'Expired', withdrawn: 'Withdrawn', none: 'Not shared' }
 
-function Terms({ Share, Access, Limits, PeerLimits }: ImportRow) {
+function Terms({ Peer, Share, Access, Limits, PeerLimits }: ImportRow) {
+  if (usePartner(Peer)?.State === 'ended') return <Status of="deny">Peering ended</Status>
   if (Share === 'unknown') return <span class="muted">Not sent by the peer</span>
   if (Share !== 'active') return <Status of="deny">{ended[Share]}</Status>
   return <>{visible([Access, Limits, PeerLimits && `cluster: ${PeerLimits}`].filter(Boolean).join('; '))}</>
@@ -46,9 +48,9 @@ function Action(row: ImportStatus) {
   if (Consent === 'wildcard' && !isRemovable) return null
   const [text, run] = isRemovable ? ['Unimport', () => removeImport(row)] : ['Import', () => addImport(row)]
   return (
-    <button type="button" class="small" aria-label={`${text} ${Service}@${Peer} for ${name}`} onClick={run}>
+    <WriteButton needs="mesh" class="small" aria-label={`${text} ${Service}@${Peer} for ${name}`} onClick={run}>
       {text}
-    </button>
+    </WriteButton>
   )
 }
 
@@ -58,12 +60,12 @@ export function CallersCard({ name }: Pick<Peering, 'name'>) {
       title={`Who may call ${name}`}
       actions={
         <>
-          <button type="button" onClick={() => addPort(name)}>
+          <WriteButton needs="mesh" onClick={() => addPort(name)}>
             Open a port
-          </button>
-          <button type="button" onClick={() => addImport({ Service: '', Peer: name, Caller: '' })}>
+          </WriteButton>
+          <WriteButton needs="mesh" onClick={() => addImport({ Service: '', Peer: name, Caller: '' })}>
             New import
-          </button>
+          </WriteButton>
         </>
       }
     >

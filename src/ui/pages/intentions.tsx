@@ -7,6 +7,7 @@ import { Empty, Page, Show, Unreadable } from '../parts/page.tsx'
 import { usePartner, useExpiredAt } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { date } from '../text.ts'
 
 export function IntentionsPage() {
@@ -24,9 +25,9 @@ export function IntentionsPage() {
       title="Intentions"
       about={about}
       actions={
-        <button type="button" class="primary" onClick={() => editIntention({ service: '', peer: '' }, '')}>
+        <WriteButton needs="intention" class="primary" onClick={() => editIntention({ service: '', peer: '' }, '')}>
           New intention
-        </button>
+        </WriteButton>
       }
     >
       <Unreadable resource="intention" what="intentions" />
@@ -90,9 +91,9 @@ export function IntentionTable({ only }: { only?: (source: Source, destination: 
               title: 'Actions',
               class: 'buttons wide-only',
               cell: row => (
-                <button type="button" class="small" tabIndex={-1} onClick={() => editIntention(row.caller, row.entry.Name)}>
+                <WriteButton needs="intention" class="small" tabIndex={-1} onClick={() => editIntention(row.caller, row.entry.Name)}>
                   Edit
-                </button>
+                </WriteButton>
               ),
             },
           ]}

@@ -4,6 +4,7 @@ import { useView } from '../live/views.ts'
 import { Icon } from '../parts/icon.tsx'
 import { Card, Empty, Facts, Page, Show, Unreadable } from '../parts/page.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { href, type Route } from '../route.ts'
 import { counted } from '../text.ts'
 
@@ -33,9 +34,9 @@ export function KeysPage({ get }: Route) {
     <Page
       {...placeOf(prefix)}
       actions={
-        <button type="button" class="primary" onClick={() => editKey(prefix)}>
+        <WriteButton needs="key" class="primary" onClick={() => editKey(prefix)}>
           New key
-        </button>
+        </WriteButton>
       }
     >
       <Unreadable resource="key" what="keys" />
@@ -64,13 +65,13 @@ export function KeyPage({ get }: Route) {
   const text = stored ? textOf(stored) : undefined
   const actions = stored && (
     <>
-      <button type="button" class="danger" onClick={() => deleteKey(name, stored)}>
+      <WriteButton needs="key" class="danger" onClick={() => deleteKey(name, stored)}>
         Delete
-      </button>
+      </WriteButton>
       {text !== undefined && (
-        <button type="button" class="primary" onClick={() => editKey(name, stored)}>
+        <WriteButton needs="key" class="primary" onClick={() => editKey(name, stored)}>
           Edit
-        </button>
+        </WriteButton>
       )}
     </>
   )

@@ -1,17 +1,15 @@
 /** One peer: its problems, what is shared in each direction, its usage, and last the details of its stream. */
 import type { Peering } from '../../mesh/peering/peering.ts'
-import { fillPath } from '../../wire/api/path.ts'
-import { confirmPartner, createPeeringToken, enterPeeringToken, invite } from '../forms/peering.tsx'
+import { confirmPartner, createPeeringToken, deletePeering, enterPeeringToken, invite, offboard } from '../forms/peering.tsx'
 import { editSplit } from '../forms/split.tsx'
-import { api } from '../live/api.ts'
 import { useView } from '../live/views.ts'
-import { confirmDelete } from '../parts/dialog.tsx'
 import { Card, Empty, Facts, Page, Show } from '../parts/page.tsx'
 import { LastCall, PartnerProblems, PartnerState, usePartner } from '../parts/partner.tsx'
 import { Notice, ServiceLink } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { UsageCard } from '../parts/usage.tsx'
-import { go, href, type Route } from '../route.ts'
+import { WriteButton } from '../parts/write-button.tsx'
+import { href, type Route } from '../route.ts'
 import { date, duration } from '../text.ts'
 import { Guest, GuestActions } from './guest.tsx'
 import { CallersCard } from './imports.tsx'
@@ -42,9 +40,9 @@ export function PeerPage({ get }: Route) {
         peering && (
           <>
             {peering.hold && (
-              <button type="button" class="primary" onClick={() => confirmPartner(peering)}>
+              <WriteButton needs="peering" class="primary" onClick={() => confirmPartner(peering)}>
                 Confirm partner
-              </button>
+              </WriteButton>
             )}
             {peering.isGuest ? <GuestActions {...peering} /> : <Actions {...peering} />}
           </>
@@ -60,40 +58,22 @@ export function PeerPage({ get }: Route) {
 
 function Actions(peering: Peering) {
   const { name, peerId } = peering
-  const remove = () =>
-    confirmDelete(
-      `the peering with ${name}`,
-      'Calls between the two clusters stop, and the imported services are removed. Shares and ports stay. To connect again, you need a new token.',
-      async () => {
-        await api('DELETE', fillPath('/v1/peering/*', name))
-        go('peers')
-      },
-    )
-  const offboard = () =>
-    confirmDelete(
-      `everything for ${name}`,
-      'The peering, its shares, imports and limits are removed, and its ports are closed.',
-      async () => {
-        await api('POST', '/v1/isthmus/offboard', { Peer: name })
-        go('peers')
-      },
-    )
   return (
     <>
-      {peering.state === 'PENDING' && (
-        <button type="button" onClick={() => invite(name)}>
+      {!peerId && (
+        <WriteButton needs="peering" onClick={() => invite(name)}>
           Invite again
-        </button>
+        </WriteButton>
       )}
-      <button type="button" onClick={() => (peerId ? enterPeeringToken : createPeeringToken)(peering)}>
+      <WriteButton needs="peering" onClick={() => (peerId ? enterPeeringToken : createPeeringToken)(peering)}>
         {peerId ? 'Enter' : 'Create'} a new token
-      </button>
-      <button type="button" class="danger" onClick={offboard}>
+      </WriteButton>
+      <WriteButton needs="peering" class="danger" onClick={() => offboard(peering)}>
         Offboard
-      </button>
-      <button type="button" class="danger" onClick={remove}>
-        Delete
-      </button>
+      </WriteButton>
+      <WriteButton needs="peering" class="danger" onClick={() => deletePeering(peering)}>
+        Delete peering
+      </WriteButton>
     </>
   )
 }
@@ -128,14 +108,14 @@ function Peer(peering: Peering) {
               title: 'Actions',
               class: 'buttons',
               cell: row => (
-                <button
-                  type="button"
+                <WriteButton
+                  needs="service"
                   class="small"
                   aria-label={`Split traffic to ${row.service}@${name}`}
                   onClick={() => editSplit(row.service, name)}
                 >
                   Split traffic
-                </button>
+                </WriteButton>
               ),
             },
           ]}

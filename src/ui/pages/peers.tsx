@@ -9,6 +9,7 @@ import { Empty, Page, Show } from '../parts/page.tsx'
 import { LastCall, PartnerState } from '../parts/partner.tsx'
 import { Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { href } from '../route.ts'
 import { duration } from '../text.ts'
 
@@ -30,15 +31,15 @@ export function Age({ of }: { of: Freshness | undefined }) {
 function PeeringButtons() {
   return (
     <>
-      <button type="button" onClick={() => addCredential()}>
+      <WriteButton needs="peering" onClick={() => addCredential()}>
         Create a guest
-      </button>
-      <button type="button" onClick={() => enterPeeringToken({})}>
+      </WriteButton>
+      <WriteButton needs="peering" onClick={() => enterPeeringToken({})}>
         Accept an invitation
-      </button>
-      <button type="button" class="primary" onClick={() => invite()}>
+      </WriteButton>
+      <WriteButton needs="peering" class="primary" onClick={() => invite()}>
         Invite a partner
-      </button>
+      </WriteButton>
     </>
   )
 }
@@ -66,6 +67,9 @@ function servicesOf(rows: readonly { Service: string }[] = []): string {
   return names.slice(0, 3).join(', ') + (names.length > 3 ? ` and ${names.length - 3} more` : '') || '–'
 }
 
+/** An ended or held peering carries no calls, whatever its shares and imports say. */
+const ifOpen = (partner: PartnerStatus | undefined) => (partner?.State === 'ended' || partner?.State === 'held' ? undefined : partner)
+
 function problemCount(partner: PartnerStatus | undefined) {
   const count = partner?.Problems.length
   return count ? <Status of={partner.Problems[0]!.Severity}>{count}</Status> : (count ?? '–')
@@ -90,8 +94,8 @@ export function PeerTable({ peers }: { peers: PeerRow[] }) {
       columns={[
         { title: 'Partner', cell: row => <a href={href('peer', { name: row.id })}>{row.id}</a> },
         { title: 'State', cell: row => <PartnerState {...row} partner={partners.get(row.id)} /> },
-        { title: 'It may call', class: 'wide-only', cell: row => servicesOf(partners.get(row.id)?.Shares.filter(isOpen)) },
-        { title: 'We may call', class: 'wide-only', cell: row => servicesOf(partners.get(row.id)?.Imports.filter(isUsable)) },
+        { title: 'It may call', class: 'wide-only', cell: row => servicesOf(ifOpen(partners.get(row.id))?.Shares.filter(isOpen)) },
+        { title: 'We may call', class: 'wide-only', cell: row => servicesOf(ifOpen(partners.get(row.id))?.Imports.filter(isUsable)) },
         { title: 'Its last call', class: 'wide-only', cell: row => <LastCall at={partners.get(row.id)?.LastCall} /> },
         { title: 'Problems', class: 'number', cell: row => problemCount(partners.get(row.id)) },
       ]}

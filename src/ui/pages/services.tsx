@@ -12,6 +12,7 @@ import { Card, Empty, Page, Show, Tabs, useIsPartial } from '../parts/page.tsx'
 import { healthRank, ServiceLink, Status, Tags } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
 import { errorFraction, ErrorFraction, Sparkline, UsageCard } from '../parts/usage.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { href, serviceHref, type Route } from '../route.ts'
 import { counted, gatewayLabel, isSame, nameText, number, rate } from '../text.ts'
 import { ExportsCard } from './exports.tsx'
@@ -144,9 +145,9 @@ export function ServicePage({ get }: Route) {
         </a>
       )}
       {gateway.kind !== 'mesh-gateway' && (
-        <button type="button" onClick={() => editEntry(gateway.kind, service)}>
+        <WriteButton needs="mesh" onClick={() => editEntry(gateway.kind, service)}>
           Edit entry
-        </button>
+        </WriteButton>
       )}
     </>
   ) : (
@@ -154,9 +155,9 @@ export function ServicePage({ get }: Route) {
       <a class="button" href={href('why', { destination: nameText(self) })}>
         Explain a call
       </a>
-      <button type="button" onClick={() => editSplit(service, peer || undefined)}>
+      <WriteButton needs="service" onClick={() => editSplit(service, peer || undefined)}>
         Split traffic
-      </button>
+      </WriteButton>
     </>
   )
   if (!isKnown) return <p class="loading">Loading…</p>
@@ -182,9 +183,9 @@ export function ServicePage({ get }: Route) {
           title="Intentions"
           about="For calls to this service, and from it"
           actions={
-            <button type="button" onClick={() => editIntention({ service: '', peer: '' }, service)}>
+            <WriteButton needs="intention" onClick={() => editIntention({ service: '', peer: '' }, service)}>
               New intention
-            </button>
+            </WriteButton>
           }
         >
           <IntentionTable only={(from, to) => to === '*' || isSame(to, service) || isSame(partyText(callerOf(from, own)), service)} />

@@ -14,6 +14,7 @@ import { Card, Empty, Page, Show } from '../parts/page.tsx'
 import { LastCall } from '../parts/partner.tsx'
 import { Name, ServiceLink, Status } from '../parts/status.tsx'
 import { Table } from '../parts/table.tsx'
+import { WriteButton } from '../parts/write-button.tsx'
 import { date, isSame, messageOf } from '../text.ts'
 import { AppsCard } from './apps.tsx'
 import { CallersCard } from './imports.tsx'
@@ -54,9 +55,9 @@ function Expiry(row: ShareRow) {
 function Actions(row: ShareRow) {
   const { Service, Caller, Peer, State, Exported, Renewal } = row
   const button = (text: string, label: string, run: () => void) => (
-    <button type="button" class="small" aria-label={`${label} ${Caller}@${Peer}`} onClick={run}>
+    <WriteButton needs="mesh" class="small" aria-label={`${label} ${Caller}@${Peer}`} onClick={run}>
       {text}
-    </button>
+    </WriteButton>
   )
   return (
     <div class="row-actions">
@@ -105,13 +106,13 @@ export function SharesCard({ service, peer }: ServiceName) {
       actions={
         <>
           {peer && (
-            <button type="button" onClick={() => editIntention({ service: '', peer }, '')}>
+            <WriteButton needs="intention" onClick={() => editIntention({ service: '', peer }, '')}>
               New intention
-            </button>
+            </WriteButton>
           )}
-          <button type="button" onClick={() => addShare(service, peer)}>
+          <WriteButton needs="mesh" onClick={() => addShare(service, peer)}>
             New share
-          </button>
+          </WriteButton>
         </>
       }
     >

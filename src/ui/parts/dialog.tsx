@@ -1,11 +1,14 @@
 /** The modal dialog of a tab, the form inside it, and the toast after a write. The browser traps and restores the focus. */
-import type { ComponentChildren, VNode } from 'preact'
+import { cloneElement, type ComponentChildren, type VNode } from 'preact'
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { withFieldNames, Refusal } from '../../wire/views/field-names.ts'
+import type { WrittenResource } from '../../wire/views/ui-views.ts'
 import { State, token, useValue } from '../live/state.ts'
 import { messageOf } from '../text.ts'
+import { DiffLines } from './diff-lines.tsx'
 import { Icon } from './icon.tsx'
 import { Notice } from './status.tsx'
+import { useMayWrite } from './write-button.tsx'
 
 const toastMs = 5000
 const content = new State<VNode | undefined>(undefined)
@@ -21,10 +24,22 @@ export function openLoaded(load: () => Promise<VNode>): void {
   load().then(openDialog, (error: unknown) =>
     openDialog(
       <Form title="Cannot open the form">
-        <Notice tone="bad">{messageOf(error)}</Notice>
+        <Notice tone="bad">{errorText(error)}</Notice>
       </Form>,
     ),
   )
+}
+
+const errorText = (error: unknown) => withFieldNames(messageOf(error), error instanceof Refusal ? error.commands : [])
+
+/** An error that a form shows together with a diff. */
+export class FormError extends Error {
+  readonly lines: string[]
+
+  constructor(text: string, lines: string[]) {
+    super(text)
+    this.lines = lines
+  }
 }
 
 export function finish(text: string): void {
@@ -78,24 +93,28 @@ export function Form({
   title,
   submit,
   other,
+  needs,
   children,
 }: {
   title: string
   submit?: Action
   other?: Action | undefined
+  /** Without write access to this resource, the form only shows its fields. */
+  needs?: WrittenResource | undefined
   children: ComponentChildren
 }) {
-  const [{ isBusy, error }, setState] = useState({ isBusy: false, error: '' })
+  const [{ isBusy, error }, setState] = useState<{ isBusy: boolean; error?: unknown }>({ isBusy: false })
+  const mayWrite = useMayWrite(needs)
   const form = useRef<HTMLFormElement>(null)
   useLayoutEffect(() => focusFirst(form.current!), [title])
   const run = async (action: Action | undefined) => {
-    if (isBusy || !action) return
-    setState({ isBusy: true, error: '' })
+    if (isBusy || !action || !mayWrite) return
+    setState({ isBusy: true })
     try {
       await action.run()
-      setState({ isBusy: false, error: '' })
+      setState({ isBusy: false })
     } catch (thrown) {
-      setState({ isBusy: false, error: withFieldNames(messageOf(thrown), thrown instanceof Refusal ? thrown.commands : []) })
+      setState({ isBusy: false, error: thrown })
     }
   }
   return (
@@ -109,18 +128,22 @@ export function Form({
       <h2 id="dialog-title" tabIndex={-1}>
         {title}
       </h2>
-      <div class="form-body">{children}</div>
-      <div class="form-foot">
-        {error && <Notice tone="bad">{error}</Notice>}
-        {other && (
+      <div class="form-body">
+        {children}
+        {error instanceof FormError && <DiffLines lines={error.lines}>The other change</DiffLines>}
+      </div>
+      <div class="form-foot" onClickCapture={ignoreDoubleClick}>
+        {error !== undefined && <Notice tone="bad">{errorText(error)}</Notice>}
+        {!mayWrite && <Notice tone="info">Changes need the permission {needs}:write.</Notice>}
+        {other && mayWrite && (
           <button type="button" class={other.isDangerous ? 'other danger' : 'other'} onClick={() => run(other)}>
             {other.text}
           </button>
         )}
         <button type="button" onClick={closeDialog}>
-          {submit ? 'Cancel' : 'Close'}
+          {submit && mayWrite ? 'Cancel' : 'Close'}
         </button>
-        {submit && (
+        {submit && mayWrite && (
           <button type="submit" class={submit.isDangerous ? 'primary danger' : 'primary'} aria-disabled={isBusy}>
             {submit.text}
           </button>
@@ -130,14 +153,31 @@ export function Form({
   )
 }
 
-export function confirmDelete(what: string, consequence: string, remove: () => Promise<unknown>): void {
+/** The second click of a double click would land on a button of the next step, which the user has not seen. */
+function ignoreDoubleClick(event: MouseEvent): void {
+  if (event.detail < 2) return
+  event.preventDefault()
+  event.stopPropagation()
+}
+
+const pastTenses = { Delete: 'Deleted', Remove: 'Removed', Offboard: 'Offboarded' }
+
+export function confirmRemoval(verb: keyof typeof pastTenses, what: string, consequence: string, remove: () => Promise<unknown>): void {
   const run = async () => {
     await remove()
-    finish(`Deleted ${what}`)
+    finish(`${pastTenses[verb]} ${what}`)
   }
   openDialog(
-    <Form title={`Delete ${what}?`} submit={{ text: 'Delete', run, isDangerous: true }}>
+    <Form title={`${verb} ${what}?`} submit={{ text: verb, run, isDangerous: true }}>
       <p>{consequence}</p>
     </Form>,
   )
+}
+
+/** Opens a preview that no form precedes. `again` computes it anew, as is needed after a concurrent change. */
+export function openPreview(load: (again: Action) => Promise<VNode>): void {
+  let count = 0
+  const loaded = async (): Promise<VNode> =>
+    cloneElement(await load({ text: 'Preview again', run: async () => openDialog(await loaded()) }), { key: count++ })
+  openLoaded(loaded)
 }

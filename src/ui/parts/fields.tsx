@@ -25,7 +25,7 @@ interface FieldProps extends Props {
   isSecret?: boolean
   /** If true, leading and trailing whitespace is removed from the value. */
   trims?: boolean
-  suggestions?: readonly string[]
+  suggestions?: readonly string[] | undefined
 }
 
 export function Field({ label, value = '', onChange, hint, rows, isSecret, trims, suggestions, ...rest }: FieldProps) {

@@ -97,6 +97,8 @@ export function Problems({ problems }: { problems: Problem[] }) {
   )
 }
 
+const heldAdvice = 'If it is the right partner, select "Confirm partner" on its page. Otherwise delete the peering there, or offboard it.'
+
 function ProblemText({ Kind, Text, Advice, Commands, Service, Peer, Source, Destination }: Problem) {
   const link = (text: string, to: string) =>
     !location.hash.startsWith(to) && (
@@ -108,7 +110,7 @@ function ProblemText({ Kind, Text, Advice, Commands, Service, Peer, Source, Dest
     <div class="problem">
       <div>
         <p>{Text}</p>
-        {!(Source && Commands?.[0]?.[1] === 'why') && <p class="hint">{Advice}</p>}
+        {!(Source && Commands?.[0]?.[1] === 'why') && <p class="hint">{Kind === 'peer-held' ? heldAdvice : Advice}</p>}
       </div>
       {Source && Kind === 'intention-missing' && (
         <button type="button" class="small" onClick={() => editIntention(parseName(Source), Destination)}>

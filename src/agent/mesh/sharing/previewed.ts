@@ -23,7 +23,7 @@ export function demandPreviewedRemoval(previewed: Previewed | undefined, differe
   if (previewed && !new Set(differences.map(diffLine)).isSubsetOf(new Set(previewed.changes.map(each => each.line))))
     throw new MeshError(
       'conflict',
-      'Nothing was removed, because the effect of this change is no longer that of its preview. Close this form and open it again.',
+      'Nothing was removed, because the effect of this change is no longer that of its preview. Preview it again.',
     )
 }
 

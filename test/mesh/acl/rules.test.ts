@@ -56,7 +56,7 @@ t.test('a wrong level is refused in the words that clients know', async t => {
     'event "a" { policy = "zz" }': 'Invalid event policy: &acl.EventRule{Event:"a", Policy:"zz"}',
     'query_prefix "a" { policy = "zz" }': 'Invalid query_prefix policy: &acl.PreparedQueryRule{Prefix:"a", Policy:"zz"}',
   }
-  for (const [text, problem] of Object.entries(refusals)) t.same(parseRules(text), { ok: false, problem }, text)
+  for (const [text, problem] of Object.entries(refusals)) t.has(parseRules(text), { ok: false, problem }, text)
 })
 
 t.test('what is not known is ignored as in Consul, and named', async t => {

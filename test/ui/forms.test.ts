@@ -54,7 +54,7 @@ async function attempt(page: Page, name?: string): Promise<string> {
   await (name ? press(dialogOf(page), name) : dialogOf(page).locator('[type=submit]').click())
   const alert = page.locator('dialog [role=alert]:not([data-old])')
   await until('the form responds', async () => {
-    const isGone = await form!.evaluate((each: { isConnected: boolean }) => !each.isConnected)
+    const isGone = await form.evaluate((each: { isConnected: boolean }) => !each.isConnected)
     return isGone || (await alert.count()) > 0 || (await page.locator('dialog h2').allInnerTexts())[0] !== title
   })
   return (await alert.allInnerTexts()).join()

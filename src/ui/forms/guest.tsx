@@ -77,7 +77,7 @@ function CredentialForm({ guest }: { guest: Known | undefined }) {
   const [pem, setPem] = useState('')
   const [altName, setAltName] = useState('')
   const [domain, setTypedDomain] = useState('')
-  const mesh = useView('entry', { kind: 'mesh', name: 'mesh' }).value as Mesh | null | undefined
+  const mesh: Mesh | null | undefined = useView('entry', { kind: 'mesh', name: 'mesh' }).value
   const needsDomain = !guest && mesh !== undefined && !mesh?.Guests?.Domain
   const run = async () => {
     if (needsDomain) await setDomain(domain)

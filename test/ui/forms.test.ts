@@ -442,6 +442,7 @@ t.test('the forms for partners and config entries', { skip }, async t => {
   })
 
   await t.test('an offboarded cluster lists nothing that it may call', async t => {
+    await share({ Services: ['wiki'], Callers: ['host@east'] })
     await page.goto(atEast('peers'))
     const row = page.getByRole('row').filter({ hasText: 'west' })
     await seen(row, 'wiki')

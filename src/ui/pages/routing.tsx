@@ -10,14 +10,15 @@ import { Card, Show } from '../parts/page.tsx'
 import { Name, Notice, ServiceLink } from '../parts/status.tsx'
 import { Avoided, callsOf, errorsOf } from '../parts/traffic.tsx'
 import { counted, duration, isSameService, nameText, rate } from '../text.ts'
+import { WriteButton } from '../parts/write-button.tsx'
 
 export function Routing({ service }: { service: string }) {
   const { flows = [] } = useView('flows', { name: service }).value ?? {}
   const called = flows.filter(each => isSameService(each.called, { service, peer: '' }))
   const edit = (kind: string, text: string) => (
-    <button type="button" onClick={() => editEntry(kind, service)}>
+    <WriteButton needs="service" onClick={() => editEntry(kind, service)}>
       {text}
-    </button>
+    </WriteButton>
   )
   return (
     <Card

@@ -12,6 +12,7 @@ import { Name, ServiceLink, Status, toneOf } from '../parts/status.tsx'
 import { Avoided, BadRate, callRate, callsOf, errorsOf, nameOf, Problems, RatesLine, type ServiceTraffic } from '../parts/traffic.tsx'
 import { href } from '../route.ts'
 import { duration, gatewayLabel, isSame, isSameService, nameText, rate } from '../text.ts'
+import { WriteButton } from '../parts/write-button.tsx'
 
 /** A neighbour that is known only from its calls has no verdict. */
 type Other = ServiceName & Partial<Neighbour>
@@ -170,14 +171,14 @@ function NeighbourBox({ other, source, destination, served, called, denied }: Li
           </a>
         )}
         {isLocal(destination) && !other.calls && (
-          <button
-            type="button"
+          <WriteButton
+            needs="intention"
             class="link"
             aria-label={`Intention: ${nameText(source)} to ${call.destination}`}
             onClick={() => editIntention(source, destination.service)}
           >
             Intention
-          </button>
+          </WriteButton>
         )}
       </span>
     </>

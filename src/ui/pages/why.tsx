@@ -14,6 +14,7 @@ import { Name, Tags, toneOf } from '../parts/status.tsx'
 import { Problems } from '../parts/traffic.tsx'
 import { go, type Route } from '../route.ts'
 import { date, isEdgeKind, isSame, label, parseName } from '../text.ts'
+import { WriteButton } from '../parts/write-button.tsx'
 
 type Question = Record<'source' | 'destination' | 'method' | 'path', string>
 
@@ -188,9 +189,9 @@ function Remedy({ code, steps, ...report }: WhyReport) {
   if (steps.some(({ step, state }) => state === 'failed' && stages[step] === 'Gateway')) return null
   if (code === 'not-exported' && (source.peer || source.partition) && peer === '' && !partition)
     return (
-      <button type="button" onClick={() => (source.peer ? openShare(service, source) : addExport({ ...source, service }))}>
+      <WriteButton needs="mesh" onClick={() => (source.peer ? openShare(service, source) : addExport({ ...source, service }))}>
         {source.peer ? 'Share' : 'Export'} it
-      </button>
+      </WriteButton>
     )
   if (report.verdict === 'unreachable') return null
   // Offer the intentions that deny the call or, if no step fails, those that allow it.
@@ -199,9 +200,9 @@ function Remedy({ code, steps, ...report }: WhyReport) {
   return (
     <>
       {[...names].map(name => (
-        <button type="button" onClick={() => editIntention(source, name)}>
+        <WriteButton needs="intention" onClick={() => editIntention(source, name)}>
           Edit intention{isSame(name, service) ? '' : ` for ${name}`}
-        </button>
+        </WriteButton>
       ))}
     </>
   )

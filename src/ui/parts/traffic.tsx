@@ -7,6 +7,7 @@ import { href, serviceHref } from '../route.ts'
 import { duration, label, parseName, rate } from '../text.ts'
 import { Icon } from './icon.tsx'
 import { toneOf } from './status.tsx'
+import { WriteButton } from './write-button.tsx'
 
 export type ServiceTraffic = TrafficView['Services'][number]
 export type Rates = Omit<ServiceTraffic['Upstreams'][number], 'Service' | 'Peer' | 'Partition'>
@@ -113,9 +114,9 @@ function ProblemText({ Kind, Text, Advice, Commands, Service, Peer, Source, Dest
         {!(Source && Commands?.[0]?.[1] === 'why') && <p class="hint">{Kind === 'peer-held' ? heldAdvice : Advice}</p>}
       </div>
       {Source && Kind === 'intention-missing' && (
-        <button type="button" class="small" onClick={() => editIntention(parseName(Source), Destination)}>
+        <WriteButton needs="intention" class="small" onClick={() => editIntention(parseName(Source), Destination)}>
           Add intention
-        </button>
+        </WriteButton>
       )}
       {Source && link('See why', href('why', { source: Source, destination: Destination }))}
       {!Source && Service && link('Open service', serviceHref({ service: Service, peer: '' }))}

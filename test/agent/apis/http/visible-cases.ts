@@ -374,6 +374,16 @@ export const visibleCases: VisibleCase[] = [
     body: { sightings: [] },
     needs: ['service:write:app'],
   },
+  { route: '/v1/isthmus/drains', needs: ['mesh:read'] },
+  { route: '/v1/isthmus/drains/calls', needs: ['mesh:read'] },
+  { method: 'PUT', route: '/v1/isthmus/drains', body: { DryRun: true }, needs: ['mesh:write'] },
+  { method: 'DELETE', route: '/v1/isthmus/drains', body: {}, needs: ['mesh:write'] },
+  {
+    method: 'PUT',
+    route: '/v1/internal/isthmus/stopping/:proxy',
+    path: '/v1/internal/isthmus/stopping/app1-sidecar-proxy',
+    needs: ['service:write:app'],
+  },
   {
     method: 'PUT',
     route: '/v1/internal/isthmus/way/:proxy',

@@ -48,7 +48,12 @@ function forPeople(text: string, reason: ErrorReason | undefined, detail: string
   if (reason === 'changed') return 'This was changed in the meantime, and nothing was saved. Check the change, and try again.'
   if (reason === 'no-gateway')
     return 'Partners reach this cluster through its mesh gateways, and none is registered. Start one, and try again.'
-  return reason === 'other-invitee' ? text : detail || text
+  if (detail && reason !== 'other-invitee') return detail
+  // Consul's list of problems (`multiError`).
+  return text
+    .replace(/\d+ errors? occurred:\n/, '')
+    .replaceAll('\t* ', '')
+    .trim()
 }
 
 /** Replaces the flags in a text. `commands` are the commands that the agent has listed for it, and stay as they are. */

@@ -1,7 +1,8 @@
 // Errors in a form name its fields in place of the flags of a command.
 import t from 'tap'
+import { multiError } from '../../../src/lib/errors.ts'
 import { advised, commandsIn, isthmus, plainText } from '../../../src/lib/text/advice.ts'
-import { withFieldNames } from '../../../src/wire/views/field-names.ts'
+import { Refusal, withFieldNames } from '../../../src/wire/views/field-names.ts'
 
 t.test('a flag becomes the label of its field', async t => {
   const cases = {
@@ -21,4 +22,9 @@ t.test('a listed command stays as it is, and the same flag outside it does not',
     withFieldNames(plainText(advice), commandsIn(advice)),
     'Choose another "Port", or run "isthmus import db@acme --listen 80 --replace".',
   )
+})
+
+t.test("a form shows the problems of an entry without Consul's count and bullets", async t => {
+  const { message } = new Refusal(multiError(['Name is required', 'Port is invalid']), { status: 400, headers: [] })
+  t.equal(message, 'Name is required\nPort is invalid')
 })

@@ -45,8 +45,8 @@ t.test('calls stay if the other target is a last resort, too', async t => {
 })
 
 t.test('a target whose drain has just ended takes all calls of a drained one', async t => {
-  const { ask, askAll, tell } = await start(t, failover, { v1: 'drained', v2: 'drained' })
-  tell(failover, { v1: 'drained' })
+  const { ask, askAll, ...world } = await start(t, failover, { v1: 'drained', v2: 'drained' })
+  world.tell(failover, { v1: 'drained' })
   await until(async () => (await ask()) === 'v2')
   t.strictSame(new Set(await askAll(30)), new Set(['v2']))
 })

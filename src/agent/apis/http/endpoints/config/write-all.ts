@@ -120,7 +120,7 @@ export const writeAllRoutes: Route[] = [
     needs: handlerDemands('what writing each entry needs'),
     body: WriteAllRequest,
     bodyLimit: writeAllLimits.bytes,
-    what: 'writes several config entries as a whole, or previews that; with Cas, only if the ModifyIndex of each is unchanged',
+    what: 'writes several config entries as a whole, or previews that; with Cas, only if none has changed',
     isBlocked: blockedWith('/v1/config'),
     handler: writeAll,
   }),

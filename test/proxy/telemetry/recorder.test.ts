@@ -207,7 +207,7 @@ t.test('HTTP/2 and gRPC have the same records, and failures the codes of why', a
 
 t.test('a request that a stopping proxy cuts is not blamed on the app or the client', async t => {
   const [stopping, app] = [await startScene(), createTcpServer()]
-  t.teardown(() => Promise.all([stopping.close(), app.close()]))
+  t.teardown(() => stopping.close().finally(() => app.close()))
   await once(app.listen(0, '127.0.0.1'), 'listening')
   const self = { ...sidecarSelf('west', 'api', 'http', (app.address() as AddressInfo).port), ...recording }
   stopping.west.tell(self.proxyId, [['self', self.proxyId, self]])

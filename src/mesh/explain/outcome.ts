@@ -54,7 +54,7 @@ export interface TargetOutcome {
   text: string
   /** The target's part of a split. */
   percent?: number
-  /** The names of the targets that take over if this one fails, in order. */
+  /** The targets that take over if this one fails, in order. One that the caller cannot use has the cause. */
   failover?: string[]
 }
 
@@ -112,7 +112,7 @@ export class Outcomes {
       const later = resolver.targets.slice(resolver.targets.indexOf(id) + 1).filter(each => chain.targets[each])
       const outcome = this.#target(id, chain, { ...call, request: forwarded(request, taken, split) }, request)
       if (split && splits.length > 1) outcome.percent = split.weight / 100
-      if (later.length > 0) outcome.failover = later.map(each => targetName(chain, each))
+      if (later.length > 0) outcome.failover = later.map(each => this.#failoverText(each, chain, call))
       return outcome
     })
     return settled(taken.entry, targets)
@@ -173,6 +173,12 @@ export class Outcomes {
     const target = chain.targets[id]
     const remote = target && remoteName(target, chain)
     return remote !== undefined && (!this.#isImported(remote, call) || this.#context.obstacle?.(this.#entries, call, remote) !== undefined)
+  }
+
+  #failoverText(id: string, chain: DiscoveryChain, call: CallEnds): string {
+    if (!this.#isCutOff(id, chain, call)) return targetName(chain, id)
+    const { target, text } = this.#decidedElsewhere(remoteName(chain.targets[id]!, chain)!, call)
+    return `${target}, which is skipped: ${text}`
   }
 
   #isImported({ service, peer }: ServiceName, { source }: CallEnds): boolean {

@@ -186,5 +186,12 @@ t.test('the pages show where a known load goes', { skip }, async t => {
     await seen(dialogOf(page), 'west has no mesh gateway')
     await t.resolves(seen(page, '1 instance critical'), 'and after it is removed')
   })
+
+  await t.test('calls by name still count after their peering is deleted', async t => {
+    load.host = 'api.virtual.west.consul'
+    await east.api('DELETE', '/v1/peering/west')
+    await visit('')
+    await t.resolves(seen(page.locator('main'), /job.*api@west.*no peer named west/s), 'a problem names the caller and the cause')
+  })
   t.same(profile.faults, [], 'the browser reports no fault')
 })

@@ -328,6 +328,10 @@ export class ProxyMetrics {
     }
   }
 
+  hasRequests(direction: Direction, upstream: string): boolean {
+    return this.durations.has(`${direction}\0${upstream}`)
+  }
+
   /** Returns undefined for the local service that the app dials, whose calls are the rest. Only the counters of peers are metrics. */
   served(upstream: string, { service, peer, partition }: UpstreamName): ServedTallies | undefined {
     const target = { service, peer, ...(partition && { partition }) }

@@ -14,7 +14,8 @@ import type { CallFacts, Door } from '../../mesh/telemetry/request-facts.ts'
 import { Secrets } from '../../mesh/telemetry/secrets.ts'
 import type { InternalClient } from '../../api-client/internal-client.ts'
 import { FailureLog } from './failure-log.ts'
-import type { ProxyMetrics } from './metrics.ts'
+import type { Outcome } from '../http1/request-handler.ts'
+import { recordRequest, type ProxyMetrics } from './metrics.ts'
 import { Calls } from './call-facts.ts'
 import { LogWriter, type Losses } from './log-writer.ts'
 import { isMalformedInMesh, isOtherProtocol, malformedText, mismatchCause } from './protocol-mismatch.ts'
@@ -108,6 +109,14 @@ export class Recorder {
     } catch (error) {
       logInternalError(this.#options.logger, error, 'recording a request')
     }
+  }
+
+  /** Counts a request to a name that no longer leads to a service. Returns false for a name that never did, because an app may invent any number. */
+  countLostName(upstream: string, outcome: Outcome): boolean {
+    const { metrics } = this.#options
+    if (!metrics.hasRequests('outbound', upstream)) return false
+    recordRequest(metrics.requests('outbound', upstream), outcome)
+    return true
   }
 
   countTransfer(upstream: string): void {

@@ -128,8 +128,9 @@ export class RecordedConnection {
     const record = new RequestRecord(this)
     if (request) record.begin(request.head, performance.now())
     record.cause = { reason, detail }
-    record.isRefusal = true
-    record.end({ ...noOutcome, status: request?.status ?? 0, source: 'internal' })
+    const outcome: Outcome = { ...noOutcome, status: request?.status ?? 0, source: 'internal' }
+    record.isRefusal = !(request && reason === 'no-route' && this.recorder.countLostName(this.upstream, outcome))
+    record.end(outcome)
   }
 
   #readAddresses() {

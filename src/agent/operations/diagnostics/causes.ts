@@ -26,16 +26,21 @@ export function withoutConsequences(problems: readonly Problem[], { tables, peer
   const byName = new Map(peerings.map(each => [each.name, each]))
   const down = downServices(problems)
   const isGatewayDown = byPeer.get('')?.some(each => each.kind === 'gateway-down' || each.kind === 'gateway-silent')
-  const closed = new Set(problems.flatMap(each => (each.kind === 'upstream-closed' ? nameKey(each.destination) : [])))
+  const closed = Map.groupBy(
+    problems.filter(each => each.kind === 'upstream-closed'),
+    each => nameKey(each.destination),
+  )
   const downImports = new Set(problems.flatMap(each => (each.kind === 'import-down' ? nameKey(each.destination) : [])))
   const limited = new Set(problems.flatMap(each => (each.kind === 'limit-reached' ? each.service : [])))
   const outages = new Map([...byPeer].map(([peer, own]) => [peer, peerOutages.find(kind => own.some(each => each.kind === kind))]))
-  const isConsequence = ({ kind, peer, service, destination, cause }: Problem): boolean => {
+  const isConsequence = ({ kind, peer, service, source, destination, cause }: Problem): boolean => {
     const [peering, target, isCall] = [byName.get(peer), nameKey(destination), failedCalls.includes(kind)]
     // Without a destination, the calls are denied by a quota.
     if (kind === 'calls-denied') return destination === '' && limited.has(service)
     if (kind === 'app-failing') return down.has(nameKey(service))
-    if (isCall && (down.has(target) || downImports.has(target))) return true
+    // A closed upstream replaces `import-down`, but names only its own caller.
+    const isNamed = closed.get(target)?.some(each => each.source === source) ?? true
+    if (isCall && (down.has(target) || (downImports.has(target) && isNamed))) return true
     if ((kind === 'import-down' || kind === 'import-unshared') && closed.has(target)) return true
     if (!peering) return false
     if (kind === 'peer-silent' && byPeer.get(peer)?.some(each => each.kind === 'clock-skew')) return true

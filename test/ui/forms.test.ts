@@ -217,6 +217,7 @@ t.test('the forms for partners and config entries', { skip }, async t => {
       name: 'offboard a partner',
       url: atWest('peer?name=again'),
       open: ['Offboard'],
+      preview: /Removes.*peering again.*web@again/s,
       meanwhile: note('again'),
       conflict: changed,
       stored: shares,
@@ -230,9 +231,9 @@ t.test('the forms for partners and config entries', { skip }, async t => {
       bad: [{ 'Domain for all guests': 'no domain' }, /Domain/],
       meanwhile: () => invite('shop'),
       conflict: /is the name of a peer/,
-      resolved: { 'Name of the guest': 'acme' },
+      resolved: { 'Name of the guest': 'acme', 'Domain for all guests': 'partners.example' },
       stored: read(west, '/v1/isthmus/guests'),
-      expected: /guests.example.*acme.*billing/,
+      expected: /partners.example.*acme.*billing/,
     },
     {
       name: "add a guest's certificate",
@@ -439,6 +440,23 @@ t.test('the forms for partners and config entries', { skip }, async t => {
     t.equal(await commitButton(page).getAttribute('aria-disabled'), 'false', 'the second click starts nothing')
     await press(page, 'Back')
     t.notMatch(JSON.stringify(await shares()), '5/s', 'nothing is saved')
+  })
+
+  await t.test('a conflict after the preview shows the other change, and the form can still save', async t => {
+    await page.goto(atEast('service?name=api'))
+    await press(page, 'Split traffic')
+    await attempt(page)
+    await split(60, { owner: 'other' })
+    t.match(await attempt(page), changed)
+    await seen(dialogOf(page), 'The other change')
+    t.match(await attempt(page), /Check the new preview/)
+    t.equal(await attempt(page), '', 'the third click saves')
+  })
+
+  await t.test('a preview says that a failover target is not imported', async t => {
+    const Write = [{ ...resolver, Failover: { '*': { Targets: [{ Peer: 'west', Service: 'db' }] } } }]
+    const { text } = await east.api('POST', '/v1/isthmus/whatif', { Write })
+    t.match(text, /fails over to db@west, which is skipped: imported-services\/west does not list the caller/)
   })
 
   await t.test('an offboarded cluster lists nothing that it may call', async t => {

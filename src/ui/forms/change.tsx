@@ -6,6 +6,7 @@ import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import type { Entry, OutcomeJson, WhatIfAnswer, WrittenResource } from '../../wire/views/ui-views.ts'
 import { fillPath } from '../../wire/api/path.ts'
+import { Refusal } from '../../wire/views/field-names.ts'
 import { guardRecord } from './conflict.ts'
 import { withRemovals } from './removals.ts'
 import { entryText } from '../entries.ts'
@@ -26,7 +27,7 @@ export interface Change<Kind extends Entry = Entry> {
 interface Previewed {
   changes: Change[]
   answer: WhatIfAnswer
-  /** Makes the changes by an operation of the agent, instead of writing the entries. */
+  /** Makes the changes. Default: a write of the entries. */
   commit?: () => Promise<void>
   /** The text of the button that makes the changes. */
   verb?: string
@@ -76,6 +77,11 @@ export async function store(changes: readonly Change[]): Promise<void> {
   await api('PUT', '/v1/isthmus/config', { Entries, Cas: true })
 }
 
+async function save(changes: Change[]): Promise<void> {
+  await store(changes)
+  finish(`${changes[0]!.after ? 'Saved' : 'Deleted'} ${changes.map(titleOf).join(', ')}`)
+}
+
 export function ChangeForm({
   title,
   plan,
@@ -91,10 +97,17 @@ export function ChangeForm({
 }) {
   const [previewed, setPreviewed] = useState<Previewed>()
   if (previewed) return <Review {...previewed} back={{ text: 'Back', run: () => setPreviewed(undefined) }} />
-  const show = (make: Plan, verb: string) => async () => {
+  const show = (make: Plan, verb: string) => async (): Promise<void> => {
     const changes = await make()
     if (changes.some(({ before, after }) => !before && !after)) throw new Error('This is deleted already.')
-    setPreviewed({ ...(await preview(changes)), verb })
+    const commit = () =>
+      save(changes).catch(async (error: unknown) => {
+        if (!(error instanceof Refusal && error.reason === 'changed')) throw error
+        // The first time, `make` throws the other change. The next time, it applies the form on top of that change.
+        await show(make, verb)()
+        throw new Error(`This was changed in the meantime, and nothing was saved. Check the new preview, and select ${verb} again.`)
+      })
+    setPreviewed({ ...(await preview(changes)), verb, commit })
   }
   return (
     <Form
@@ -110,9 +123,8 @@ export function ChangeForm({
 
 export function Review({ changes, answer, commit, verb = 'Save', back }: Previewed & { back: Action }) {
   const { Changed, ChangedCount, Breaks, Tried, Notes } = answer
-  const save = () => store(changes).then(() => finish(`${changes[0]!.after ? 'Saved' : 'Deleted'} ${changes.map(titleOf).join(', ')}`))
   return (
-    <Form title="What would change" submit={{ text: verb, run: commit ?? save }} other={back}>
+    <Form title="What would change" submit={{ text: verb, run: commit ?? (() => save(changes)) }} other={back}>
       <Notice tone={Breaks ? 'warn' : 'info'}>
         <strong>
           {number(ChangedCount)} of {counted(Tried, 'tested call')}

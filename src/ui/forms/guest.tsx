@@ -39,7 +39,7 @@ async function readGuest(name: string): Promise<Known> {
 
 async function setDomain(Domain: string): Promise<void> {
   const before = await readEntry<Mesh>('mesh', 'mesh')
-  if (before?.Guests?.Domain) return
+  if (before?.Guests?.Domain === Domain) return
   const after: Mesh = { Kind: 'mesh', Name: 'mesh', ...before, Guests: { ...before?.Guests, Domain } }
   await store([{ before, after }])
 }
@@ -76,11 +76,13 @@ function CredentialForm({ guest }: { guest: Known | undefined }) {
   const [caller, setCaller] = useState('')
   const [pem, setPem] = useState('')
   const [altName, setAltName] = useState('')
-  const [domain, setTypedDomain] = useState('')
+  const [domain, setTypedDomain] = useState<string>()
   const mesh: Mesh | null | undefined = useView('entry', { kind: 'mesh', name: 'mesh' }).value
-  const needsDomain = !guest && mesh !== undefined && !mesh?.Guests?.Domain
+  // The domain is saved first, so it must stay editable until a guest depends on it.
+  const isFirst = useView('peers').value?.every(each => !each.isGuest) === true
+  const needsDomain = !guest && mesh !== undefined && (isFirst || !mesh?.Guests?.Domain)
   const run = async () => {
-    if (needsDomain) await setDomain(domain)
+    if (needsDomain && domain !== undefined) await setDomain(domain)
     const known = guest ? await readGuest(guest.Name) : { Name: name.toLowerCase(), CAs: [], Callers: [], ModifyIndex: 0 }
     const { CAs, Callers } = bodyOf(known)
     if (!Callers.some(each => each.Name === caller)) Callers.push({ Name: caller, Certificates: [], SubjectAltNames: [] })
@@ -104,7 +106,7 @@ function CredentialForm({ guest }: { guest: Known | undefined }) {
           trims
           placeholder="Such as partners.example.com"
           hint="Guests call SERVICE--GUEST.DOMAIN. Point these names to your mesh gateways."
-          value={domain}
+          value={domain ?? mesh?.Guests?.Domain ?? ''}
           onChange={setTypedDomain}
         />
       )}

@@ -9,7 +9,8 @@ import type { InviteResult } from '../../wire/sharing/invitation.ts'
 import { Refusal } from '../../wire/views/field-names.ts'
 import { api, readView, withCas } from '../live/api.ts'
 import { useView } from '../live/views.ts'
-import { confirmRemoval, finish, Form, openDialog } from '../parts/dialog.tsx'
+import { confirmRemoval, finish, Form, openDialog, openLoaded } from '../parts/dialog.tsx'
+import { DiffLines } from '../parts/diff-lines.tsx'
 import { Check, CopyField, Field } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
 import { go } from '../route.ts'
@@ -54,15 +55,28 @@ export function offboard(peering: Peering): void {
   const readStored = guardPeering(peering)
   const consequence = peering.isGuest
     ? 'Its connections are closed, and its callers, shares and limits are removed.'
-    : 'The peering, its shares, imports and limits are removed, and its ports are closed.'
+    : 'The peering, its shares, imports and limits are removed, and its ports are closed. Routes and splits that lead to it stay, and their calls fail.'
   let hasBegun = false
-  confirmRemoval('Offboard', peering.name, consequence, async () => {
+  const run = async () => {
     // The peering is deleted first, so a retry must not need it.
     const isGone = hasBegun && !(await readView('peer', { name: peering.name }))
     const path = isGone ? '/v1/isthmus/offboard' : withCas('/v1/isthmus/offboard', (await readStored()).modifyIndex)
     hasBegun = true
     await api('POST', path, { Peer: peering.name })
     go('peers')
+    finish(`Offboarded ${peering.name}`)
+  }
+  openLoaded(async () => {
+    const { Removed, Warnings = [] } = await api('POST', '/v1/isthmus/offboard', { Peer: peering.name, DryRun: true })
+    return (
+      <Form title={`Offboard ${peering.name}?`} submit={{ text: 'Offboard', run, isDangerous: true }}>
+        <p>{consequence}</p>
+        {Warnings.map(each => (
+          <Notice tone="warn">{each}</Notice>
+        ))}
+        <DiffLines lines={Removed.map(each => `- ${each}`)}>Removes</DiffLines>
+      </Form>
+    )
   })
 }
 

@@ -35,6 +35,9 @@ function SplitForm({ service, peer, before }: { service: string; peer: string | 
   const remove = async () => [{ before: await readStored(), after: null }]
   const plan = async () => {
     if (total !== 100) throw new Error('The shares must be numbers that add up to 100.')
+    const targets = Splits.map(withPeer).map(each => [each.Service || service, each.ServiceSubset, each.Peer, each.Partition].join('/'))
+    if (new Set(targets).size < targets.length)
+      throw new Error('Two shares have the same target. Choose another cluster, service or subset.')
     const stored = await readStored()
     return [
       ...(becomesHttp ? [await toHttp(service)] : []),

@@ -119,10 +119,9 @@ function Busiest({ Services, WindowSeconds }: TrafficView) {
     ...(each.Kind === 'sidecar' ? each.Upstreams : [])
       .flatMap(to => [
         { ...to, ...to.Direct, from: each.Service },
-        ...(to.ServedBy ?? []).map(by => ({ ...by, from: `${each.Service}, called as ${nameText(nameOf(to))}` })),
+        ...(to.ServedBy ?? []).map(by => ({ ...by, Denied: undefined, from: `${each.Service}, called as ${nameText(nameOf(to))}` })),
       ])
-      .filter(to => to.Peer !== '' || to.Partition || (to.Errors + to.FailedConnections > 0 && !called.has(to.Service)))
-      .map(to => ({ ...to, Denied: undefined })),
+      .filter(to => to.Peer !== '' || to.Partition || (to.Errors + to.FailedConnections > 0 && !called.has(to.Service))),
   ])
   return (
     <Card title="Traffic" about={`The busiest services in the last ${WindowSeconds} seconds`}>

@@ -145,7 +145,9 @@ class ChainPicture {
     if (!this.#add(this.#columns.Targets, box, { from, share, ...this.#lineOf(preferred) })) return
     for (const [i, target] of (resolver.failover?.targets ?? []).entries()) {
       const calls = this.#isIdleFailover(target) ? noCalls : this.#callsAt(target, serviceSubset)
-      const choice = this.#target(`failover ${key} ${i}`, target, `Choice ${i + 2} for ${this.#nameOf(key)}`, calls)
+      const note = `Choice ${i + 2} for ${this.#nameOf(key)}`
+      // The calls of a target are measured as a whole, so they are shown only in its first box.
+      const choice = this.#target(`failover ${key} ${i}`, target, note, this.#isPreferred(target) ? undefined : calls)
       this.#add(this.#columns.Failover, choice, { from: key, isDashed: true, ...this.#lineOf(calls) })
     }
   }
@@ -164,8 +166,11 @@ class ChainPicture {
 
   /** True if a route or split also leads to this failover target, and no caller has failed over to it. Its calls then came that way. */
   #isIdleFailover(target: string): boolean {
-    const isPreferred = Object.values(this.#chain.nodes).some(each => each.resolver?.target === target)
-    return isPreferred && !this.#flows.some(each => each.failovers?.includes(this.#whyName(target)))
+    return this.#isPreferred(target) && !this.#flows.some(each => each.failovers?.includes(this.#whyName(target)))
+  }
+
+  #isPreferred(target: string): boolean {
+    return Object.values(this.#chain.nodes).some(each => each.resolver?.target === target)
   }
 
   /** Leaves the line as it is while the service gets no calls at all. */
@@ -179,7 +184,7 @@ class ChainPicture {
     return nameText(serviceSubset && !name.partition ? { ...name, service: `${name.service} (${serviceSubset})` } : name)
   }
 
-  #target(id: string, target: string, note: string | undefined, { calls, errors }: CallRate): Box {
+  #target(id: string, target: string, note: string | undefined, measured: CallRate | undefined): Box {
     const { serviceSubset, subset, datacenter } = this.#chain.targets[target]!
     const name = this.#serviceOf(target)
     const notes = [
@@ -195,10 +200,11 @@ class ChainPicture {
         <>
           <ServiceLink {...name} tab="Instances" />
           {notes.map(each => each && <span class="hint">{each}</span>)}
-          {this.#flows.length > 0 && (
+          {this.#flows.length > 0 && !measured && <span class="hint">Calls are counted under Targets</span>}
+          {this.#flows.length > 0 && measured && (
             <span class="rates">
-              <strong>{rate(calls)}</strong>
-              {errors >= 0.05 && <span class="tinted bad">{rate(errors)} fail</span>}
+              <strong>{rate(measured.calls)}</strong>
+              {measured.errors >= 0.05 && <span class="tinted bad">{rate(measured.errors)} fail</span>}
             </span>
           )}
           <Avoided of={this.#flows.flatMap(each => each.avoided ?? []).filter(each => each.target === this.#whyName(target))} />

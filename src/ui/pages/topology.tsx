@@ -53,13 +53,15 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
   const denials = (own?.DeniedCallers ?? []).map(each => ({ ...nameOf(each), verdict: 'deny' as const, rate: each.Rate }))
   const link = (other: Other, source: ServiceName, destination: ServiceName): Link => {
     const sent = flows.filter(each => isSameService(each.source, source))
+    const served = sent.filter(each => isSameService(each.target, other.calls ? self : destination) && callsOf(each.rates) > 0)
+    const deniedThere = served.reduce((sum, { denied = 0 }) => sum + denied, 0)
     return {
       other,
       source,
       destination,
-      served: sent.filter(each => isSameService(each.target, other.calls ? self : destination) && callsOf(each.rates) > 0),
+      served,
       called: sent.filter(each => isSameService(each.called, destination)),
-      denied: denials.find(each => destination === self && isSameService(each, source))?.rate ?? 0,
+      denied: denials.find(each => destination === self && isSameService(each, source))?.rate ?? deniedThere,
     }
   }
   const sources = flows.flatMap(({ source, called, target }) => (isSameService(target, self) || isSameService(called, self) ? source : []))

@@ -160,7 +160,7 @@ function ignoreDoubleClick(event: MouseEvent): void {
   event.stopPropagation()
 }
 
-const pastTenses = { Delete: 'Deleted', Remove: 'Removed', Offboard: 'Offboarded' }
+const pastTenses = { Delete: 'Deleted', Remove: 'Removed' }
 
 export function confirmRemoval(verb: keyof typeof pastTenses, what: string, consequence: string, remove: () => Promise<unknown>): void {
   const run = async () => {

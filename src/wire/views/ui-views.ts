@@ -172,6 +172,8 @@ export interface Flow {
   called?: ServiceName
   target: ServiceName
   rates: Rates
+  /** The requests per second that a peer or another partition denies. */
+  denied?: number
   subsets?: (Rates & { subset: string })[]
   /** The state of the called name's targets. It is in the flow whose `target` is that name, which exists even without calls. */
   failovers?: string[]

@@ -25,13 +25,15 @@ export function flowsOf(services: readonly ServiceTraffic[]): Flow[] {
 
 function sentBy({ service, upstreams }: ServiceTraffic): Flow[] {
   return upstreams.flatMap(upstream => {
-    const { direct = upstream, servedBy = [], subsets = [], failovers = [], avoided } = upstream
+    const { direct = upstream, servedBy = [], subsets = [], failovers = [], avoided, denied } = upstream
     const called = nameOf(upstream)
     const flow = (target: ServiceName, rates: Rates): Flow => ({
       source: { service, peer: '' },
       called,
       target,
       rates: ratesOf(rates),
+      // Denials are counted for the called name, and are among the client errors of their target.
+      ...(denied && (target.peer || target.partition) && { denied: Math.min(denied, rates.clientErrors) }),
       subsets: subsets.flatMap(each => (isSameName(shown(each), shown(target)) ? { subset: each.subset, ...ratesOf(each) } : [])),
     })
     return [{ ...flow(called, direct), failovers, avoided }, ...servedBy.map(each => flow(nameOf(each), each))]

@@ -96,7 +96,8 @@ async function readGraph(call: ViewCall): Promise<MeshGraph> {
     for (const { peer = '', partition } of consumers) graph.link({ service: '', peer, partition }, local(name))
   for (const each of services.filter(({ kind }) => kind === 'sidecar'))
     Object.assign(graph.node(local(each.service)) ?? {}, inboundRate(each))
-  for (const { source, target, rates } of flowsOf(services)) graph.link(source, target, callRate(rates))
+  for (const { source, target, rates, denied = 0 } of flowsOf(services))
+    graph.link(source, target, callRate({ ...rates, errors: rates.errors + denied }))
   for (const { peer } of peers) if (!graph.nodes.has(`peer ${peer} caller`)) graph.node({ service: '', peer })
   for (const { service, peer, severity, text } of problems) {
     for (const id of service ? [`service ${nameKey(service)}`] : [`peer ${peer} caller`, `peer ${peer} upstream`]) {

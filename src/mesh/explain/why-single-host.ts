@@ -30,6 +30,7 @@ export function singleHostAdvice(
       return source.peer || (step === 'gateway' && isLocalGateway)
         ? 'for the cause and its repair: isthmus status'
         : `see isthmus status ${peer}, and ask the operator of ${peer} to run isthmus status there`
+    case 'denied-by-default':
     case 'not-exported':
       // A share that has ended for a proxy's plan is reported in the step `tls`, with its own advice.
       if (step === 'tls') return undefined
@@ -38,7 +39,6 @@ export function singleHostAdvice(
         : `ask the operator of ${peer} to share it: ${isthmusThere`share ${service} --with YOUR_NAME`}`
     case 'denied':
     case 'denied-permission':
-    case 'denied-by-default':
       return advised`"${isthmus`share ${service}`}" shows the terms; to change them: ${isthmus`share ${service} --with ${peer} --path PATH --method METHOD`}`
     default:
       return undefined

@@ -62,7 +62,8 @@ async function forgottenBy(agent: Agent, answers: Record<string, unknown>): Prom
       return reply.ok ? missingFrom(await reply.json(), before, path) : [`${path}: ${reply.status} ${await reply.text()}`]
     }),
   )
-  return forgotten.flat()
+  // The advice to renew a share is not stored, and depends on the days that are left.
+  return forgotten.flat().filter(each => !/^\/v1\/isthmus\/shares\/\d+\/(Renewal|Command\/6): was /.test(each))
 }
 
 /** Releases often have the same program, which needs to be compiled only once. */

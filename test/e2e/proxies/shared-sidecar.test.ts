@@ -225,7 +225,8 @@ t.test('multiplexed calls count against the limit, and an agent that lost its da
   rmSync(join(cluster.directory, 'data'), { recursive: true })
   await cluster.restartAgent()
   await until('the new agent has a service', () => host.register('new', 'new'))
-  await host.state('new', /LIVE/)
+  // The host remembers its cluster, so a new sidecar refuses this one, too.
+  await host.state('new', /another cluster/)
   t.equal((await host.admin('/ready?for=other')).text, 'LIVE\n')
   all.child.kill()
   t.same(await once(all.child, 'exit'), [0, null])

@@ -74,11 +74,11 @@ await t.test('imports apply to a service that is down', async t => {
   t.ok(await awaitStatus(503, proxyPort, 'http://api.west.example/'), 'an imported host gets 503')
 })
 
-await t.test('a service with a resolver is down, although the peer sends its gateways', async t => {
+await t.test('a service with a resolver but no instance is down, and lists no gateways', async t => {
   await west.api('PUT', '/v1/config', { Kind: 'service-resolver', Name: 'routed', ConnectTimeout: '3s' })
   await scene.export(['api', 'db', 'later', 'routed'])
-  const proxies = async () => (await east.api('GET', '/v1/health/connect/routed?peer=west')).json as unknown[]
-  await until('the gateways have arrived', async () => (await proxies()).length > 0)
+  await until('the name has arrived', async () => (await addressesOf('routed')).length > 0)
+  t.strictSame((await east.api('GET', '/v1/health/connect/routed?peer=west')).json, [], 'nothing is advertised')
   await east.cli('import', 'routed@west', '--for', 'web')
   t.ok(await awaitOutput(/routed@west is down/, 'status'))
   t.match(await output('why', 'web', 'http://routed.virtual.west.consul'), 'no instance was received')

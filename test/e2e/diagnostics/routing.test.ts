@@ -53,7 +53,12 @@ await t.test('a left target is named, and its calls count for the peer that serv
     t.ok(await shows(ports.own, left, ...command), command.join(' '))
   t.notMatch((await east.cli('status')).stdout, 'fail at api@west', 'the errors are not blamed on the peer')
   t.ok(await shows(ports.own, /-> api [^>]* at api@west [\d.]*[1-9]/, 'top', '--once'), 'top has a row for the peer')
-  const { text } = await east.api('GET', `${viewsPath}?view=:${encodeURIComponent('traffic')}`)
+  // Not every report states the next trial, so calls continue until one does.
+  const text = await until('the view has a trial', async () => {
+    await served(ports.own)
+    const view = await east.api('GET', `${viewsPath}?view=:${encodeURIComponent('traffic')}`)
+    return view.text.includes('"NextTrialSeconds"') && view.text
+  })
   t.match(text, /"ServedBy":\[\{"Service":"api","Peer":"west"/, 'the web UI gets the peer that serves')
   t.match(text, /"Avoided":\[\{"Target":"api","Peer":"","Cause":"errors","NextTrialSeconds":\d+/, 'and the left target')
 })

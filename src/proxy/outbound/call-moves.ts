@@ -3,6 +3,7 @@
  * resolver and to those of its split's fallbacks, unless they cannot be reached or are known to deny it. Last resorts come last.
  */
 import { isOutage } from '../../mesh/balance/call-result.ts'
+import { ranks } from '../../mesh/balance/last-resort.ts'
 import { moveLimits, TargetHealth, type MovableCall, type Sample } from '../../mesh/balance/target-health.ts'
 import { isDenial } from '../../mesh/plan/plan.ts'
 import { fallbacksOf, type Leg, type ResolverPlan, type SplitPlan } from '../../mesh/routing/routing.ts'
@@ -102,8 +103,10 @@ export class CallMoves {
     const home = this.#resolvers.target(resolver)
     if (home?.lastResort.isActive !== true || this.#isDenied(resolver)) return undefined
     const rankAt = (upstream: Upstream) => upstream.lastResort.rankFor(call.point, nowMs)
+    const homeRank = rankAt(home)
+    if (homeRank === ranks.regular) return undefined
     return this.#candidates(call)
-      .filter(({ upstream }) => rankAt(upstream) < rankAt(home))
+      .filter(({ upstream }) => rankAt(upstream) < homeRank)
       .sort((a, b) => rankAt(a.upstream) - rankAt(b.upstream))
   }
 

@@ -125,7 +125,7 @@ function matchOf({ http = {} }: Permission, form: Form): { matches: Condition; m
   }
 }
 
-/** These conditions also fail if the script has not run. */
+/** Requires that a request replaces no method or path that the permissions limit. It also fails if override-script.ts has not run. */
 function noOverrides(permissions: readonly Permission[]): Condition[] {
   const limited = limitedBy(permissions)
   return (['methods', 'paths'] as const)

@@ -18,7 +18,7 @@ const maxListLength = 512
 export interface OfferedSubsets {
   /** A call that asks for one of these subsets stays in it, unless the exporter's router sends it elsewhere. */
   served: string[]
-  /** These subsets have no healthy instance, or get no calls. */
+  /** The subsets that have no healthy instance at the exporter, or that its routes and splits send no calls to. */
   lacking: string[]
 }
 

@@ -6,6 +6,7 @@ const fleetNeeds = 'linux namespaces sh ip mount nice'
 export const benchmarks = {
   quick: at('quick/main', 'the default: routing decisions and a peered call, in about two minutes', ''),
   production: at('production/main', 'proxies and agents with everything on, beside nginx, HAProxy, Envoy and Consul', 'linux etcd'),
+  breadth: at('breadth/main', 'each operation of an agent and each kind of call, beside Consul and Envoy, worst first', 'linux bash'),
   path: at('path/main', 'CPU per request or connection of a sidecar pair, beside other proxies'),
   latency: {
     // The load generator runs in this process, so its own garbage collections must be rare.

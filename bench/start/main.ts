@@ -9,7 +9,8 @@ import { consulBin } from '../../test/interop/consul-process.ts'
 import { dist, versionOf } from '../machine/programs.ts'
 import { pairedRatio, summarise } from '../path/statistics.ts'
 import { aligned } from '../path/table.ts'
-import { commandMs, measureRound, type Contender } from './round.ts'
+import { commandMs } from '../machine/command-cpu.ts'
+import { measureRound, type Contender } from './round.ts'
 
 const usage = `usage: npm run bench:start -- [--rounds 9] [--node PATH] [--build DIST] [--uncached]
   --node      the Node that runs isthmus; default: this one

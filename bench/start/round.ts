@@ -1,11 +1,10 @@
 /** One round of `bench:start` for one program: three starts of an agent on loopback, and the commands against one of them. Consul takes the same arguments. */
-import { execFile } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
-import { promisify } from 'node:util'
 import { freePorts } from '../../test/support/free-ports.ts'
 import { call, start } from '../../test/support/processes.ts'
+import { commandMs } from '../machine/command-cpu.ts'
 import { cpuMicros, residentBytes } from '../machine/process.ts'
 import { endsWithUs, scratchDirectory } from '../machine/scratch.ts'
 
@@ -20,14 +19,6 @@ export interface Contender {
 const idle = { windowMs: 500, cpuMs: 10 }
 const pollMs = 4
 const loopback = '127.0.0.1'
-
-/** CPU time of a command, which must succeed. Node does not report the usage of a child; bash does, in the second line of `times`. */
-export async function commandMs(command: string[], env: Record<string, string>): Promise<number> {
-  const script = '"$@" >/dev/null && times'
-  const { stdout } = await promisify(execFile)('bash', ['-c', script, 'bash', ...command], { env: { ...process.env, ...env } })
-  const times = [...stdout.split('\n')[1]!.matchAll(/(\d+)m(\d+)[.,](\d{3})s/g)]
-  return times.reduce((sum, [, minutes, seconds, ms]) => sum + Number(minutes) * 60_000 + Number(seconds) * 1000 + Number(ms), 0)
-}
 
 /** The figures by the names of their rows. */
 export async function measureRound({ name, program, env }: Contender): Promise<Map<string, number>> {

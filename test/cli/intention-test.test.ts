@@ -202,5 +202,18 @@ t.test('whatif finds a denial among many services, and fails if it cannot test e
   for (const format of ['pretty', 'json']) {
     const result = await cli(['whatif', '--format', format, '-'], entry('s99', 's499', 'deny'))
     t.match(result, { code: 1, stderr: /The result is incomplete/ }, format)
+    t.notMatch(result.stdout, /^\[\]/, `${format} does not print an empty list`)
   }
+})
+
+t.test('whatif fails if it finds no change and could not test a rule', async t => {
+  const agent = await agentWithHttp()
+  t.teardown(() => agent.close())
+  const Permissions = [{ Action: 'allow', HTTP: { PathRegex: '/(a|b){7}\\pL' } }]
+  const entry = (rule: object) => JSON.stringify({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', ...rule }] })
+  const cli = against(agent.url)
+  await cli(['config', 'write', '-'], entry({ Action: 'deny' }))
+  const result = await cli(['whatif', '--format', 'json', '-'], entry({ Permissions }))
+  t.match(result, { code: 1, stderr: /not tested: found no text.*The result is incomplete/s })
+  t.equal(result.stdout, '', 'no empty list is printed')
 })

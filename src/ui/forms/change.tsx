@@ -122,15 +122,16 @@ export function ChangeForm({
 }
 
 export function Review({ changes, answer, commit, verb = 'Save', back }: Previewed & { back: Action }) {
-  const { Changed, ChangedCount, Breaks, Tried, Notes } = answer
+  const { Changed, ChangedCount, Breaks, Tried, IsIncomplete, Notes } = answer
   return (
     <Form title="What would change" submit={{ text: verb, run: commit ?? (() => save(changes)) }} other={back}>
-      <Notice tone={Breaks ? 'warn' : 'info'}>
+      <Notice tone={Breaks || IsIncomplete ? 'warn' : 'info'}>
         <strong>
           {number(ChangedCount)} of {counted(Tried, 'tested call')}
         </strong>{' '}
         would get another verdict, target, weight or failover.
         {Breaks && ' Some that may currently succeed would fail.'}
+        {IsIncomplete && ' The test is incomplete, so other calls may change too.'}
       </Notice>
       <DetachedProxies entries={changes.map(({ before, after }) => (after ?? before)!)} calls={Changed} />
       {Notes.map(note => (

@@ -381,6 +381,8 @@ export interface WhatIfAnswer {
   /** True if some call that may succeed now would fail after the change. */
   Breaks: boolean
   Tried: number
+  /** Set if other calls may change too. `Notes` has the reasons. */
+  IsIncomplete?: boolean | undefined
   /** Why the result may be incomplete, and settings without effect. */
   Notes: string[]
 }

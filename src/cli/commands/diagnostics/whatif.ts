@@ -47,11 +47,13 @@ export function registerWhatif(program: Command, context: CliContext): void {
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
     if (!revocations) notes.push('revocations were ignored, because this token lacks mesh:read or peering:read')
     const warnings = [...notes, ...restrictionWarnings(entries, after)]
+    const isInconclusive = found.changed.length === 0 && gapsOf(found).length > 0
     if (format === 'json') {
-      say(context, JSON.stringify(found.changed.map(changeView)))
+      if (!isInconclusive) say(context, JSON.stringify(found.changed.map(changeView)))
       for (const warning of [...gapsOf(found), ...warnings]) context.stderr.write(`Warning: ${warning}\n`)
     } else say(context, [changeText(found), ...warnings].join('\n'))
     if (found.cut) throw new UserError('The result is incomplete, so other calls may change too. Preview fewer entries at a time.')
+    if (isInconclusive) throw new UserError('The result is incomplete, so calls that were not tested may change.')
   })
   withFormat(command).argument(
     '[files...]',

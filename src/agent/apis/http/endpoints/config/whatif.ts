@@ -93,6 +93,7 @@ async function preview(call: Call) {
     ChangedCount: found.changed.length,
     Breaks: found.changed.some(breaks),
     Tried: found.tried,
+    IsIncomplete: gapsOf(found).length + hidden.length > 0 || undefined,
     Notes: [
       ...notes,
       ...nameNotes({ agent, caller, unfiltered }, write, before, after),

@@ -6,5 +6,7 @@
 export const nodeToInstall = 'Node 26.15.1 or later'
 
 export function crashesOnCurves(version: string): boolean {
-  return version.startsWith('v26.') && version.localeCompare('v26.15.1', 'en', { numeric: true }) < 0
+  // Every process calls this at its start, and `localeCompare` would take 9 ms to load its collation.
+  const [major, minor, patch] = version.slice(1).split('.').map(Number)
+  return major === 26 && (minor! < 15 || (minor === 15 && patch === 0))
 }

@@ -11,7 +11,7 @@ import { UserError } from '../../../../lib/user-error.ts'
 import { readText } from '../../../../lib/host/user-input.ts'
 import { entryWithSource, shareCommand } from '../../../../mesh/explain/entry-with-source.ts'
 import { apiPath } from '../../../../api-client/api-path.ts'
-import { agentCommand, type AgentCall, collectPairs, entriesByName, say, table } from '../../../command.ts'
+import { agentCommand, type AgentCall, collectPairs, entriesByName, say, table, withFormat } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
 import { warnOfDetached } from '../../../detached-proxies.ts'
 import { field, parseDocument } from '../../../../lib/text/document.ts'
@@ -23,7 +23,6 @@ import { groupCallerText, parseGroupCaller, readGroupIntention } from './group-c
 import { printIntentionNotes } from './notes.ts'
 import { noteMissingPeerings, warnOfExposedPaths } from './reach.ts'
 import { registerIntentionSuggest } from './suggest.ts'
-import { registerIntentionTest } from './test-cases.ts'
 import { isMissing, KnownNames, printNotes } from '../../../known-names.ts'
 import { atDestination, noteMissingExport, splitPartition } from './partitions.ts'
 
@@ -66,6 +65,15 @@ export function registerIntention(program: Command, context: CliContext): void {
   }).arguments('[source] [destination]')
   registerIntentionTest(intention, context)
   registerIntentionSuggest(intention, context)
+}
+
+/** The evaluation is imported on demand, because loading its schemas would slow down the other subcommands. */
+function registerIntentionTest(intention: Command, context: CliContext): void {
+  const what = 'Test the decisions of intentions and routes: exit code 0 if all cases pass, else 1'
+  const command = agentCommand<{ format: string }>(intention, 'test', what, context, async call =>
+    (await import('./test-cases.ts')).testCases(call),
+  )
+  withFormat(command).argument('[file]', 'test cases as JSON or YAML; - for standard input')
 }
 
 function registerCreate(intention: Command, context: CliContext): void {

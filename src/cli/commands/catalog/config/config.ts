@@ -1,4 +1,7 @@
-/** `isthmus config`: reads, writes and deletes config entries. */
+/**
+ * `isthmus config`: reads, writes and deletes config entries. Modules that need the entries' schemas are imported on demand, because
+ * building those takes a fifth of the time of `config read`.
+ */
 import type { Command } from 'commander'
 import { apiPath } from '../../../../api-client/api-path.ts'
 import { warnOf } from '../../../../api-client/client.ts'
@@ -6,9 +9,8 @@ import { doing } from '../../../../api-client/errors.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { readText } from '../../../../lib/host/user-input.ts'
 import { agentCommand, say, wholeNumber } from '../../../command.ts'
-import { entryName, partitionOfFile } from './documents.ts'
-import { listEntries, type ListFlags } from './list.ts'
-import { inPartition, writeEntries, type WriteFlags } from './write.ts'
+import type { ListFlags } from './list.ts'
+import type { WriteFlags } from './write.ts'
 import type { CliContext } from '../../../context.ts'
 import { field, parseDocument } from '../../../../lib/text/document.ts'
 import { isMissing, printNotes } from '../../../known-names.ts'
@@ -33,15 +35,17 @@ export function registerConfig(program: Command, context: CliContext): void {
   })
     .option('--kind <kind>', 'for example service-defaults')
     .option('--name <name>', 'name of the entry')
-  agentCommand<ListFlags>(config, 'list', 'List all config entries, or the names of those of a kind', context, listEntries)
+  agentCommand<ListFlags>(config, 'list', 'List all config entries, or the names of those of a kind', context, async call =>
+    (await import('./list.ts')).listEntries(call),
+  )
     .option('--kind <kind>', 'for example service-defaults')
     .option('--output-dir <directory>', 'save the entries in this new directory, as files for "config write"')
     .option('--filter <expression>', 'only entries that match this filter expression')
 }
 
 function registerWrite(config: Command, context: CliContext): void {
-  const command = agentCommand<CasFlags & WriteFlags>(config, 'write', 'Create or replace config entries', context, call =>
-    writeEntries(call, casOf(call.flags)),
+  const command = agentCommand<CasFlags & WriteFlags>(config, 'write', 'Create or replace config entries', context, async call =>
+    (await import('./write.ts')).writeEntries(call, casOf(call.flags)),
   )
   withCas(command.argument('[files...]', 'files or directories of HCL, JSON or YAML, or a JSON list of entries; - for standard input'))
     .option('--prune', 'also delete the entries that the files lack; needs a directory')
@@ -58,7 +62,7 @@ function registerDelete(config: Command, context: CliContext): void {
   const command = agentCommand<Flags>(config, 'delete', 'Delete a config entry', context, async given => {
     const { kind, name, partition } = await which(given.flags, context)
     const cas = casOf(given.flags)
-    const call = inPartition(given, partition)
+    const call = (await import('./write.ts')).inPartition(given, partition)
     const wasMissing = await isMissing(call.client, entryPath(kind, name))
     const answer = await doing(
       `deleting config entry ${kind}/${name}`,
@@ -85,6 +89,7 @@ async function which(
 ): Promise<{ kind: string; name: string; partition?: string | undefined }> {
   if (flags.filename === undefined && !flags.kind) throw new UserError('Must specify the -kind or -filename parameter')
   if (flags.filename === undefined) return kindAndName(flags)
+  const { entryName, partitionOfFile } = await import('./documents.ts')
   const entry = parseDocument(await readText(flags.filename, context), flags.filename)
   const kind = field(entry, 'kind')
   if (typeof kind !== 'string') throw new UserError(`${flags.filename} does not contain a kind/Kind key at the top level`)

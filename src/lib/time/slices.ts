@@ -44,6 +44,14 @@ export function filterInSlices<T>(items: Iterable<T>, test: (item: T) => boolean
   return mapInSlices(items, item => (test(item) ? item : undefined))
 }
 
+/** Runs a generator of `runInSlices` without a pause, for a caller that cannot wait. */
+export function runAtOnce<T>(steps: Generator<void, T>): T {
+  for (;;) {
+    const step = steps.next()
+    if (step.done) return step.value
+  }
+}
+
 /** Runs a generator in time slices. This suits pure code, which can `yield` wherever it may be paused. */
 export async function runInSlices<T>(steps: Generator<void, T>): Promise<T> {
   let result!: T

@@ -4,9 +4,11 @@
  */
 import { commandsIn, plainText } from '../../../lib/text/advice.ts'
 import { compareText } from '../../../lib/collections/order.ts'
+import { runAtOnce, runInSlices } from '../../../lib/time/slices.ts'
+import { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { chainNames } from '../../state/catalog/entries/chains.ts'
 import { Tables } from '../../state/catalog/tables/tables.ts'
-import type { SharingView } from './sharing-view.ts'
+import { type SharingSource, type SharingView, sharingView } from './sharing-view.ts'
 import { isReadable, passingText } from '../../../mesh/access/access-text.ts'
 import { type NameAccess, isNamed } from '../../../mesh/access/partner-access.ts'
 import { routeNotes, unenforcedNotes } from '../../../mesh/access/route-notes.ts'
@@ -28,6 +30,17 @@ type Visible = Pick<Tables, 'configEntry' | 'configEntries'>
 
 /** `visible` has the config entries that the reader may read. Without `peers`, the shares with all peers are listed. */
 export function shareRows(view: SharingView, visible: Visible, peers?: readonly string[]): ShareRow[] {
+  return runAtOnce(listRows(view, visible, peers))
+}
+
+/** Lists the shares with all peers in time slices. A write in between does not change the access in the rows. */
+export async function allShareRows(source: SharingSource, visible: Visible): Promise<{ view: SharingView; rows: ShareRow[] }> {
+  const entries = new EntrySet(source.tables.configEntries().value, source.tables.partitionName)
+  const view = sharingView(source, (kind, name) => entries.get(kind, name))
+  return { view, rows: await runInSlices(listRows(view, visible)) }
+}
+
+function* listRows(view: SharingView, visible: Visible, peers?: readonly string[]): Generator<void, ShareRow[]> {
   const wanted = peers && new Set(peers)
   const isWanted = (peer: string | undefined): peer is string => Boolean(peer) && (wanted?.has(peer!) ?? true)
   const exports = visible.configEntry('exported-services', view.tables.partitionName).value
@@ -57,17 +70,21 @@ export function shareRows(view: SharingView, visible: Visible, peers?: readonly 
     }
     return Object.assign(common, ...details)
   }
-  const rows = visible
-    .configEntries('service-intentions')
-    .value.flatMap(entry =>
-      entry.sources
-        .filter(each => isWanted(each.peer))
-        .map(each => row(entry.name, each.peer!, effectiveColumns(view.access.of(each, entry.name), view), storedColumns(entry, each))),
-    )
+  const [intentions, routed] = [visible.configEntries('service-intentions').value, chainNames(visible).value]
+  const rows: ShareRow[] = []
+  for (const entry of intentions)
+    for (const source of entry.sources) {
+      if (!isWanted(source.peer)) continue
+      rows.push(row(entry.name, source.peer, effectiveColumns(view.access.of(source, entry.name), view), storedColumns(entry, source)))
+      yield
+    }
   const members = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
-  for (const name of chainNames(visible).value.filter(each => view.access.otherTargets(each).length > 0))
+  for (const name of routed) {
+    yield
+    if (view.access.otherTargets(name).length === 0) continue
     for (const peer of consumersIn(exports, name).filter(each => isWanted(each) && !members.has(`${name}@${each}`)))
       for (const access of decidedByTargets(name, peer, view)) rows.push(row(name, peer, effectiveColumns(access, view)))
+  }
   const listed = new Set([...members, ...rows.map(each => `${nameKey(each.Service)}@${each.Peer}`)])
   for (const { name, consumers } of exports?.services ?? [])
     for (const consumer of consumers) {
@@ -75,6 +92,7 @@ export function shareRows(view: SharingView, visible: Visible, peers?: readonly 
       if (!isWanted(peer) || listed.has(`${nameKey(name)}@${peer}`)) continue
       listed.add(`${nameKey(name)}@${peer}`)
       rows.push(row(name, peer, groupColumn(consumer)))
+      yield
     }
   const exportedMembers = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
   return rows

@@ -17,7 +17,18 @@ import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { appTlsAdvice } from '../../../lib/dial/tls-fault.ts'
 import { otherListenerAdvice } from '../../../lib/dial/other-listener.ts'
 
-export function registeredProxies(tables: Pick<Tables, 'services' | 'instances'>): CheckServiceNode[] {
+type CatalogTables = Pick<Tables, 'revision' | 'services' | 'instances'>
+
+const lastListed = new WeakMap<CatalogTables, { revision: number; proxies: readonly CheckServiceNode[] }>()
+
+/** The list is cached until the next write, because one scrape or summary reads it several times. */
+export function registeredProxies(tables: CatalogTables): readonly CheckServiceNode[] {
+  if (lastListed.get(tables)?.revision !== tables.revision)
+    lastListed.set(tables, { revision: tables.revision, proxies: listProxies(tables) })
+  return lastListed.get(tables)!.proxies
+}
+
+function listProxies(tables: CatalogTables): CheckServiceNode[] {
   return [...tables.services().value.keys()].flatMap(name =>
     // Compare the exact spelling, or an instance would be listed twice: service names that differ only in case have the same instances.
     tables.instances(name).value.filter(({ service }) => service.service === name && isProxy(service.kind)),

@@ -8,7 +8,7 @@ import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import type { RestrictingParts } from '../../mesh/traffic/open-restrictions.ts'
 import type { AccessRequest } from './request.ts'
 import { chainNames } from '../../state/catalog/entries/chains.ts'
-import { shareRows, suspensionRows } from '../../mesh/sharing/share-rows.ts'
+import { allShareRows, suspensionRows } from '../../mesh/sharing/share-rows.ts'
 import { type SharingSource, sharingView, proxiesOfRoutes } from '../../mesh/sharing/sharing-view.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { ShareRow } from '../../../wire/sharing/shares.ts'
@@ -55,8 +55,8 @@ export async function sourceWithProxies(call: Reading, names = chainNames(call.u
 
 /** Lists the shares and suspensions that the client may read. */
 export async function listShares(call: Reading): Promise<ShareRow[]> {
-  const view = sharingView(await sourceWithProxies(call))
-  return [...shareRows(view, call.agent.tables), ...call.unfiltered.suspensions().value.flatMap(suspensionRows)]
+  const { rows } = await allShareRows(await sourceWithProxies(call), call.agent.tables)
+  return [...rows, ...call.unfiltered.suspensions().value.flatMap(suspensionRows)]
 }
 
 /** Names the proxies of these services, and of their routes' targets, that would let a caller forge the partner's name. */

@@ -27,8 +27,8 @@ export function* dormantProblems(tables: Tables, by: Authorizer): Generator<Foun
 
 function* unverifiedAddresses(tables: Tables, by: Authorizer): Generator<Found> {
   const isGlobal = isDialedDirectly(tables.configEntry('proxy-defaults', 'global').value)
-  for (const service of tables.services().value.keys()) {
-    if (!isGlobal && !isDialedDirectly(tables.configEntry('service-defaults', service).value)) continue
+  const direct = tables.configEntries('service-defaults').value.filter(isDialedDirectly)
+  for (const service of isGlobal ? tables.services().value.keys() : direct.map(each => each.name)) {
     const instance = tables.connectInstances(service).value.find(each => !hasVerifiedAddress(each))
     if (!instance || !by.allows('service', 'read', service) || !by.allows('node', 'read', instance.node.node)) continue
     yield {

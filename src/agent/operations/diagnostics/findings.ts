@@ -1,5 +1,6 @@
 /** Applies all rules to the facts of one moment, as far as one reader may see them. */
 import { compareText } from '../../../lib/collections/order.ts'
+import { mapInSlices } from '../../../lib/time/slices.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import type { ServiceName, WhyReport } from '../../../mesh/explain/why-report.ts'
@@ -70,9 +71,14 @@ export interface Facts {
 }
 
 /** `problems` is the live list of `top`. `causes` is the list of `status`, `check`, the UI and the alerts. `all` has both. */
-export type View = TrafficRows & { problems: Problem[]; causes: () => Problem[]; all: () => Problem[]; evidence: CallEvidence }
+export type View = TrafficRows & {
+  problems: Problem[]
+  causes: () => Promise<Problem[]>
+  all: () => Promise<Problem[]>
+  evidence: CallEvidence
+}
 
-export function viewOf(facts: Facts, by: Authorizer): View {
+export async function viewOf(facts: Facts, by: Authorizer): Promise<View> {
   const { scene, servers, left, peerClocks, backup, ca, namesServer, ofPlatform } = facts
   const seesPartners = by.allows('mesh', 'read') && by.allows('peering', 'read')
   const rows = trafficRows(scene, by)
@@ -80,54 +86,62 @@ export function viewOf(facts: Facts, by: Authorizer): View {
   const ofBackups = backup && by.allows('operator', 'read') ? backupProblems(backup, scene.nowMs) : []
   const isOperator = scene.tables.partitionName === defaultPartition && by.allows('operator', 'read')
   const evidence = new CallEvidence(rows, scene)
-  const problems = problemsOf(rows, clusterFacts(facts, by), [
-    ...peerProblems(rows.peers, facts),
-    ...(seesPartners ? downImports(scene, by) : []),
-    ...ofServers,
-    ...(scene.heard.some(each => each.isReplaced) ? [replacedProblem] : []),
-    ...clockProblems(scene, by),
-    ...peerClockProblems(peerClocks, by),
-    ...drainProblems(scene.tables, by),
-    ...dormantProblems(scene.tables, by),
-    ...memberProblems(scene.tables, by),
-    ...ofBackups,
-    ...runtimeProblems(rows, scene, by),
-    ...limitProblems(rows, scene, by),
-    ...orphanedAccess(scene.tables, scene.datacenter, by),
-    ...unknownPeers(scene.tables, scene.datacenter, by),
-    ...caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
-    ...(by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : []),
-    ...guestProblems(scene, by, namesServer),
-    ...leftSidecarProblems(left, by),
-    ...capabilityProblems(scene, by, facts.isTemporary),
-    ...unenforcedProblems(scene.tables, by),
-    ...openRestrictionProblems(facts.openRestrictions, scene.tables, by),
-    ...ofPlatform.filter(({ service }) =>
+  const ofRules = await applyRules<Found>([
+    peerProblems(rows.peers, facts),
+    seesPartners ? downImports(scene, by) : [],
+    ofServers,
+    scene.heard.some(each => each.isReplaced) ? [replacedProblem] : [],
+    clockProblems(scene, by),
+    peerClockProblems(peerClocks, by),
+    drainProblems(scene.tables, by),
+    dormantProblems(scene.tables, by),
+    memberProblems(scene.tables, by),
+    ofBackups,
+    runtimeProblems(rows, scene, by),
+    limitProblems(rows, scene, by),
+    orphanedAccess(scene.tables, scene.datacenter, by),
+    unknownPeers(scene.tables, scene.datacenter, by),
+    caProblems(isOperator ? ca : { ...ca, sourceProblem: undefined, awaited: [] }, scene.nowMs),
+    by.allows('peering', 'read') ? sharedAnchorProblems(scene.tables) : [],
+    guestProblems(scene, by, namesServer),
+    leftSidecarProblems(left, by),
+    capabilityProblems(scene, by, facts.isTemporary),
+    unenforcedProblems(scene.tables, by),
+    openRestrictionProblems(facts.openRestrictions, scene.tables, by),
+    ofPlatform.filter(({ service }) =>
       service ? by.allows('service', 'read', service) && by.allows('intention', 'read', service) : by.allows('mesh', 'read'),
     ),
-  ]).filter(each => !evidence.isRecovered(each))
+  ])
+  const problems = problemsOf(rows, clusterFacts(facts, by), ofRules).filter(each => !evidence.isRecovered(each))
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(
     ({ traffic: a }, { traffic: b }) =>
       Number(troubled.has(b.service)) - Number(troubled.has(a.service)) || loadOf(b) - loadOf(a) || compareText(a.service, b.service),
   )
-  const standing = () => [
-    ...evidence.lasting(problems, by),
-    ...(seesPartners
-      ? [...shareProblems(facts, problems, by), ...importProblems(scene), ...fileProblems(facts.appliedFiles, scene, by)]
-      : []),
-    ...(seesPartners ? takeoverProblems(rows, scene, by) : []),
-    ...(isOperator ? [...missingBackup(facts), ...hookProblems(scene, facts.hasPoster)] : []),
-    ...(isOperator && facts.isUnprotected ? [unprotectedProblem] : []),
-    ...longChainProblems(scene, by),
-    ...earlyTokenProblems(facts.earlyTokens, by),
-    ...facts.brokenNames.flatMap(({ node, faults }) =>
-      seesPartners && by.allows('node', 'read', node) ? faults.map(each => namesProblem(node, each)) : [],
-    ),
-  ]
-  let [found, causes]: (Problem[] | undefined)[] = []
-  const all = () => (found ??= inOrder([...problems, ...standing()]))
-  return { ...rows, problems, all, evidence, causes: () => (causes ??= withoutConsequences(all(), scene)) }
+  const standing = async () =>
+    applyRules<Found | Problem>([
+      evidence.lasting(problems, by),
+      seesPartners ? await shareProblems(facts, problems, by) : [],
+      seesPartners ? importProblems(scene) : [],
+      seesPartners ? fileProblems(facts.appliedFiles, scene, by) : [],
+      seesPartners ? takeoverProblems(rows, scene, by) : [],
+      isOperator ? missingBackup(facts) : [],
+      isOperator ? hookProblems(scene, facts.hasPoster) : [],
+      isOperator && facts.isUnprotected ? [unprotectedProblem] : [],
+      longChainProblems(scene, by),
+      earlyTokenProblems(facts.earlyTokens, by),
+      facts.brokenNames.flatMap(({ node, faults }) =>
+        seesPartners && by.allows('node', 'read', node) ? faults.map(each => namesProblem(node, each)) : [],
+      ),
+    ])
+  let [found, causes]: (Promise<Problem[]> | undefined)[] = []
+  const all = () => (found ??= standing().then(more => inOrder([...problems, ...more])))
+  return { ...rows, problems, all, evidence, causes: () => (causes ??= all().then(each => withoutConsequences(each, scene))) }
+}
+
+/** The agent does other work between two rules, but not within one, so that each rule reads one state of the tables. */
+async function applyRules<T>(rules: readonly Iterable<T>[]): Promise<T[]> {
+  return (await mapInSlices(rules, rule => [...rule])).flat()
 }
 
 function loadOf({ requests, connections, upstreams }: ServiceTraffic): number {

@@ -1,10 +1,13 @@
 /** Reports shares whose calls would fail, also while nobody calls, and those that expire or allow more than they state. */
 import { adviceOf, advised, isthmus, withCommands } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
+import { forEachInSlices } from '../../../lib/time/slices.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { routesOf } from '../../../mesh/access/partner-routes.ts'
+import type { DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
 import type { WhyReport } from '../../../mesh/explain/why-report.ts'
 import { guestHostProblem } from '../../../mesh/names/guest-names.ts'
-import { nameKey, someCaller } from '../../../mesh/names/service-name.ts'
+import { isSameName, nameKey, someCaller } from '../../../mesh/names/service-name.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 import type { Problem } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
@@ -12,8 +15,8 @@ import type { ShareRow } from '../../../wire/sharing/shares.ts'
 import { isTerminating } from '../../state/catalog/entries/linked-services.ts'
 import { servingInstances } from '../../state/catalog/liveness-check.ts'
 import { VisibleTables } from '../../state/catalog/tables/visible-tables.ts'
-import { shareRows } from '../../mesh/sharing/share-rows.ts'
-import { type SharingView, sharingView } from '../../mesh/sharing/sharing-view.ts'
+import { allShareRows } from '../../mesh/sharing/share-rows.ts'
+import type { SharingView } from '../../mesh/sharing/sharing-view.ts'
 import { downServices } from './causes.ts'
 import { expiredEarly } from './clock-problems.ts'
 import type { Facts } from './findings.ts'
@@ -24,29 +27,34 @@ const warnsMs = 3 * 86_400_000
 type Finding = Pick<Found, 'kind' | 'severity' | 'text' | 'advice'>
 
 /** `known` are the problems that other rules have found. */
-export function* shareProblems(facts: Facts, known: readonly Problem[], by: Authorizer): Generator<Found> {
+export async function shareProblems(facts: Facts, known: readonly Problem[], by: Authorizer): Promise<Found[]> {
   const { tables, datacenter, nowMs } = facts.scene
-  const view = sharingView({ tables, datacenter, mayRead: name => by.allows('intention', 'read', name), proxies: facts.streams })
-  const rows = shareRows(view, new VisibleTables(tables, { authorizer: by, onHidden() {} }))
+  const { view, rows } = await allShareRows(
+    { tables, datacenter, mayRead: name => by.allows('intention', 'read', name), proxies: facts.streams },
+    new VisibleTables(tables, { authorizer: by, onHidden() {} }),
+  )
   const routedTo = new Set(rows.flatMap(({ Targets = [], Peer }) => Targets.map(each => `${each}@${Peer}`)))
   const callable: ShareRow[] = []
-  for (const each of tables.suspensions().value)
-    yield { kind: 'share-ended', peer: each.peer, text: suspensionText(each), advice: resumeAdvice(each) }
-  for (const row of rows) {
+  const found = tables
+    .suspensions()
+    .value.map((each): Found => ({ kind: 'share-ended', peer: each.peer, text: suspensionText(each), advice: resumeAdvice(each) }))
+  await forEachInSlices(rows, row => {
     const { Service, Peer: peer, State } = row
     const peering = tables.peering(peer).value
     // `orphanedAccess` reports the shares with a peer that does not exist.
-    if (!peering && State !== 'expired') continue
+    if (!peering && State !== 'expired') return
     // A guest reaches a service whose name does not fit into a host name through an alias, which has a row of its own.
     const isBehindAlias = peering?.guest && guestHostProblem(Service, peer) && routedTo.has(`${Service}@${peer}`)
     const findings = [...ofNotes(row), ...(State === 'denied' || isBehindAlias ? [] : ofTerms(row, view, nowMs))]
-    for (const each of findings) yield { ...each, service: Service, peer }
+    for (const each of findings) found.push({ ...each, service: Service, peer })
     const isOpen = (State === 'active' || State === 'export-only') && row.Exported && !row.IsBlocked && !isBehindAlias
     const isOwn = Service !== '*' && !row.RunsElsewhere
     if (isOpen && isOwn && peering && !hasEnded(peering) && by.allows('service', 'read', Service)) callable.push(row)
-  }
+  })
   const down = downServices(known)
-  for (const [service, own] of Map.groupBy(callable, row => row.Service)) if (!down.has(nameKey(service))) yield* ofService(own, facts, by)
+  const byService = Map.groupBy(callable, row => row.Service)
+  await forEachInSlices(byService, ([service, own]) => down.has(nameKey(service)) || found.push(...ofService(own, view, facts, by)))
+  return found
 }
 
 const nameOfRow = ({ Service, Caller, Peer }: ShareRow) => `${Service} for ${Caller && `${Caller}@`}${Peer}`
@@ -62,11 +70,11 @@ function* ofTerms(row: ShareRow, view: SharingView, nowMs: number): Generator<Fi
   const renewal = row.Renewal && adviceOf({ Advice: row.Renewal, Command: row.Command })
   const name = nameOfRow(row)
   const pair = [Service, '--with', `${Caller || 'SERVICE'}@${Peer}`]
-  const [share, unshare] = [isthmus`share ${pair}`, isthmus`unshare ${pair}`]
+  const [share, unshare] = [() => isthmus`share ${pair}`, () => isthmus`unshare ${pair}`]
   if (row.ExpiredEarly)
-    yield { kind: 'share-ended', severity: 'critical', text: `${name} ${expiredEarly(ExpiresAt)}`, advice: renewal ?? share }
+    yield { kind: 'share-ended', severity: 'critical', text: `${name} ${expiredEarly(ExpiresAt)}`, advice: renewal ?? share() }
   else if (State === 'audited')
-    yield { kind: 'share-mismatch', text: `${name} is open, because its denial is only audited`, advice: advised`to end it: ${unshare}` }
+    yield { kind: 'share-mismatch', text: `${name} is open, because its denial is only audited`, advice: advised`to end it: ${unshare()}` }
   else if (row.IsBlocked)
     yield {
       kind: 'share-down',
@@ -75,7 +83,7 @@ function* ofTerms(row: ShareRow, view: SharingView, nowMs: number): Generator<Fi
       advice: advised`see: ${isthmus`share ${Service}`}`,
     }
   else if (State === 'expired')
-    yield { kind: 'share-ended', text: `${name} ${Access}`, advice: renewal ?? advised`to remove it: ${unshare}` }
+    yield { kind: 'share-ended', text: `${name} ${Access}`, advice: renewal ?? advised`to remove it: ${unshare()}` }
   else if (Date.parse(ExpiresAt) - nowMs < warnsMs)
     yield {
       kind: 'share-expiring',
@@ -85,9 +93,9 @@ function* ofTerms(row: ShareRow, view: SharingView, nowMs: number): Generator<Fi
   else if (Service === '*') return
   // The intention may be needed because an exported service routes to this one, so that is only a warning.
   else if (!row.Exported)
-    yield { kind: 'share-mismatch', text: `${name}: ${Service} is not exported to ${Peer}`, advice: advised`to export it: ${share}` }
+    yield { kind: 'share-mismatch', text: `${name}: ${Service} is not exported to ${Peer}`, advice: advised`to export it: ${share()}` }
   else if (Caller === '' && view.mayRead(Service) && !view.access.ofOrigin({ peer: Peer }, Service).some(each => each.isOpen))
-    yield { kind: 'share-mismatch', text: `${name} is exported without an intention of its own`, advice: share }
+    yield { kind: 'share-mismatch', text: `${name} is exported without an intention of its own`, advice: share() }
 }
 
 /** The codes of `why` that concern the service, and not one partner or the mesh gateway. */
@@ -96,15 +104,23 @@ const isOfService = ({ verdict, steps }: WhyReport) => {
   return verdict === 'unreachable' && !['peering', 'export', 'trust'].includes(failed?.step ?? '')
 }
 
-/** Reports a service that no partner can reach. `why` is asked once for all partners, and not for a plain service with a healthy sidecar. */
-function* ofService(rows: readonly ShareRow[], { scene: { tables }, explain }: Facts, by: Authorizer): Generator<Found> {
+/** True if any sidecar of the service can take all its calls. Timeouts, retries and failover do not change that. */
+function staysAtService(service: string, chain: DiscoveryChain | undefined): boolean {
+  if (!chain || Object.values(chain.targets).some(each => each.serviceSubset)) return false
+  return routesOf(service, chain).every(each => each.isFailover || isSameName(each.target, service))
+}
+
+/** Reports a service that no partner can reach. `why` is asked once for all partners, and not if a healthy sidecar takes all calls. */
+function* ofService(rows: readonly ShareRow[], view: SharingView, { scene: { tables }, explain }: Facts, by: Authorizer): Generator<Found> {
   const { Service: service, Caller, Peer } = rows.find(row => !tables.peering(row.Peer).value?.guest) ?? rows[0]!
   const instances = tables.connectInstances(service).value
   const isRouted = (['service-router', 'service-splitter', 'service-resolver'] as const).some(
     kind => tables.configEntry(kind, service).value,
   )
-  const isPlain = !isRouted && !instances.some(isTerminating)
-  if (isPlain && servingInstances(instances).healthy > 0) return
+  const isLinked = instances.some(isTerminating)
+  const isPlain = !isRouted && !isLinked
+  const staysHere = !isRouted || (!rows.some(row => row.Members) && staysAtService(service, view.access.entries.chain?.(service)))
+  if (staysHere && !isLinked && servingInstances(instances).healthy > 0) return
   // An export without a caller may be meant only for discovery, and a partner that has not accepted yet cannot call.
   const isNeeded = rows.some(row => row.Caller !== '' && tables.trustBundle(row.Peer).value)
   const about = {

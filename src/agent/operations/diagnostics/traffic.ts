@@ -88,7 +88,7 @@ export interface Selection {
 
 interface Round extends Facts {
   /** Cached rows and problems, keyed by the authorizer's id. */
-  views: LRUCache<string, View>
+  views: LRUCache<string, Promise<View>>
   /** Cached JSON responses, keyed by the authorizer's id and the selection. */
   texts: LRUCache<string, string>
 }
@@ -164,19 +164,20 @@ export class Traffic {
   }
 
   async causes(by: Authorizer): Promise<Problem[]> {
-    return cachedView(await (this.#round ??= this.#gather()), by).causes()
+    return (await cachedView(await (this.#round ??= this.#gather()), by)).causes()
   }
 
   async toNotify(open: readonly Subject[]): Promise<ProblemReading> {
     if (!this.#options.servers.isLeading) throw new MeshError('unavailable', 'this server is not the leader')
     const round = await (this.#round ??= this.#gather())
-    const { causes, all, evidence } = cachedView(round, managementAuthorizer)
-    return ofLeader({ causes: causes(), all: all(), evidence, isComplete: round.scene.heard.every(each => each.complete) }, open)
+    const { causes, all, evidence } = await cachedView(round, managementAuthorizer)
+    const isComplete = round.scene.heard.every(each => each.complete)
+    return ofLeader({ causes: await causes(), all: await all(), evidence, isComplete }, open)
   }
 
   /** Like `causes`, but asks no proxy, peer or other server, and so omits the problems that only their answers show. */
   async knownCauses(): Promise<Problem[]> {
-    return this.#options.servers.isLeading ? viewOf(await this.#facts(false), managementAuthorizer).causes() : []
+    return this.#options.servers.isLeading ? (await viewOf(await this.#facts(false), managementAuthorizer)).causes() : []
   }
 
   /** A `TrafficSummary` as JSON. */
@@ -194,7 +195,7 @@ export class Traffic {
       windowSeconds: trafficWindowMs / 1000,
       complete: scene.heard.every(each => each.complete) && !(selection.isCauses && isProbing),
       ...(selection.isCauses && { isCauses: true }),
-      ...select(cachedView(round, by), selection),
+      ...(await select(await cachedView(round, by), selection)),
     }
     const text = JSON.stringify(encode(TrafficSummary, summary))
     texts.set(key, text)
@@ -203,7 +204,7 @@ export class Traffic {
 
   /** All rows, in the order of the summary. */
   async whole(by: Authorizer): Promise<Pick<TrafficSummary, 'services' | 'peers' | 'problems'>> {
-    const { services, peers, problems } = cachedView(await (this.#round ??= this.#gather()), by)
+    const { services, peers, problems } = await cachedView(await (this.#round ??= this.#gather()), by)
     return { services: services.map(({ traffic }) => traffic), peers, problems }
   }
 
@@ -317,19 +318,19 @@ export class Traffic {
   }
 }
 
-function cachedView(round: Round, by: Authorizer): View {
+function cachedView(round: Round, by: Authorizer): Promise<View> {
   if (!round.views.has(by.id)) round.views.set(by.id, viewOf(round, by))
   return round.views.get(by.id)!
 }
 
-function select(
+async function select(
   view: View,
   { names, peer, limit, isCauses }: Selection,
-): Pick<TrafficSummary, 'problems' | 'services' | 'proxies' | 'peers' | 'omitted'> {
+): Promise<Pick<TrafficSummary, 'problems' | 'services' | 'proxies' | 'peers' | 'omitted'>> {
   const keys = new Set(names.map(nameKey))
   const isSelected = (service: string) => keys.size === 0 || keys.has(nameKey(service))
   const services = view.services.filter(({ traffic }) => isSelected(traffic.service))
-  const problems = (isCauses ? view.causes() : view.problems)
+  const problems = (isCauses ? await view.causes() : view.problems)
     .filter(each => !peer || each.peer === peer)
     .filter(each => each.service === '' || [each.service, each.source, each.destination].some(isSelected))
   const proxies = services

@@ -3,6 +3,7 @@
  * and a write may be acknowledged only if a restart would find it. The guard detects other writers by the size and modification time of the
  * file, and then verifies the file again.
  */
+import { runAtOnce } from '../../../lib/time/slices.ts'
 import { accessSync, closeSync, constants, existsSync, fstatSync, openSync, statSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
 import { MeshError, messageOf } from '../../../lib/errors.ts'
@@ -59,7 +60,7 @@ export class StoreGuard {
     }
     const file = openSync(this.#path, 'r')
     try {
-      const commits = finished(verifyStoreFile(file, { withValues: false }))?.commits ?? 0
+      const commits = runAtOnce(verifyStoreFile(file, { withValues: false }))?.commits ?? 0
       if (commits >= (expected ?? 0)) return
       throw new Damage(
         `data.mdb is an earlier state, with ${commits} of ${expected} commits (to accept the loss of the later ones, remove ${this.#count.path})`,
@@ -224,7 +225,7 @@ export class StoreGuard {
   #verifyAgain({ size }: Stats): void {
     if (size === 0) throw new Damage('data.mdb was emptied while the agent runs')
     try {
-      const commits = finished(verifyStoreFile(this.#file!, { withValues: true }))?.commits
+      const commits = runAtOnce(verifyStoreFile(this.#file!, { withValues: true }))?.commits
       if (commits !== this.#commits) throw new Damage('data.mdb was overwritten with other data while the agent runs')
     } catch (error) {
       if (error instanceof Damage) throw error
@@ -257,11 +258,4 @@ export function isDamage(error: unknown): boolean {
 
 function isSameFile(a: Stats, b: Stats): boolean {
   return a.ino === b.ino && a.dev === b.dev
-}
-
-function finished<T>(steps: Generator<void, T>): T {
-  for (;;) {
-    const step = steps.next()
-    if (step.done) return step.value
-  }
 }

@@ -65,6 +65,8 @@ export interface EndedShare extends Pick<Grant, 'service' | 'protocol' | 'caller
   at: string
 }
 
+type Share = Grant | EndedShare
+
 /** Terms as the importer stores them. */
 export type KnownTerms = Omit<Terms, 'expiries'> & { ended: EndedShare[] }
 
@@ -90,9 +92,26 @@ export function rememberTerms(before: KnownTerms | undefined, { expiries, ...nex
 }
 
 /** The grant or the ended share that applies to a caller. An entry for the caller's own name takes precedence over `*`. */
-export function shareOf(terms: KnownTerms | undefined, service: string, caller: string): Grant | EndedShare | undefined {
-  const all = [...(terms?.grants ?? []), ...(terms?.ended ?? [])].filter(each => isSameName(each.service, service))
+export function shareOf(terms: KnownTerms | undefined, service: string, caller: string): Share | undefined {
+  const all = sharesOf(terms, service)
   return all.find(each => each.caller === caller) ?? all.find(each => each.caller === '*')
+}
+
+function sharesOf(terms: KnownTerms | undefined, service: string): readonly Share[] {
+  return sharesByService(terms).get(nameKey(service)) ?? []
+}
+
+const byService = new WeakMap<KnownTerms, Map<string, Share[]>>()
+
+/** Groups the shares by the `nameKey` of their service. The terms must not be modified afterwards. */
+export function sharesByService(terms: KnownTerms | undefined): ReadonlyMap<string, readonly Share[]> {
+  if (terms === undefined) return new Map()
+  if (!byService.has(terms))
+    byService.set(
+      terms,
+      Map.groupBy([...terms.grants, ...terms.ended], each => nameKey(each.service)),
+    )
+  return byService.get(terms)!
 }
 
 /**
@@ -102,12 +121,12 @@ export function shareOf(terms: KnownTerms | undefined, service: string, caller: 
 export function lacksShare(terms: KnownTerms | undefined, service: string, caller: string): boolean {
   if (terms === undefined || terms.isPartial) return false
   const covers = (grant: Grant) => (grant.caller === '*' ? !grant.exceptExpired?.includes(caller) : isSameName(grant.caller, caller))
-  return !terms.grants.some(each => covers(each) && isSameName(each.service, service))
+  return !sharesOf(terms, service).some(each => !('how' in each) && covers(each))
 }
 
 /** Returns the protocol that the terms state for a service, or `tcp` if they do not name the service. */
 export function protocolIn(terms: KnownTerms | undefined, service: string): string {
-  return [...(terms?.grants ?? []), ...(terms?.ended ?? [])].find(each => isSameName(each.service, service))?.protocol ?? 'tcp'
+  return sharesOf(terms, service)[0]?.protocol ?? 'tcp'
 }
 
 export function endedShareOf(terms: KnownTerms | undefined, service: string, caller: string): EndedShare | undefined {

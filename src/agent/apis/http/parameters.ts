@@ -37,6 +37,7 @@ export const parameters = {
   flags: { what: '64 bits that clients may use freely', schema: index },
   force: { what: 'also if it is not empty', schema: flag },
   format: { what: 'the format of the response', schema: text },
+  freshness: { what: 'include the age of each imported service', schema: flag },
   hash: { what: 'ContentHash of the last response: wait until it changes', schema: text },
   header: { what: 'NAME:VALUE, a header of the request to explain', schema: texts },
   host: { what: 'a mesh name, an imported host name or a virtual address', schema: text },

@@ -35,7 +35,8 @@ export class PeeringStatus {
     this.#options = options
   }
 
-  read(name: string): Reading<Peering | undefined> {
+  /** `withServices` adds the freshness of each imported service, whose cost grows with their number. */
+  read(name: string, withServices = false): Reading<Peering | undefined> {
     const { tables, live, needsToken } = this.#options
     const reading = tables.peering(name)
     const peering = reading.value
@@ -47,7 +48,7 @@ export class PeeringStatus {
     const duplicate = live(peering.id)?.hasDuplicate ? [duplicateWarning(peering)] : []
     const ofStream = peering.hold ? [plainText(holdText(peering))] : warningsOf(status, peering.name, tables, seen.streamStatus.freshness)
     const warnings = hasEnded(peering) ? [] : [...lost, ...duplicate, ...ofStream]
-    const streamStatus = { ...seen.streamStatus, importedFreshness: this.#imported(peering, status) }
+    const streamStatus = { ...seen.streamStatus, ...(withServices && { importedFreshness: this.#imported(peering, status) }) }
     return { ...reading, value: { ...seen, streamStatus, warnings } }
   }
 

@@ -624,8 +624,8 @@ export class Peerings {
     return noteWay(report, new PeeringRecords(store, tables), tables)
   }
 
-  read(name: string): Reading<Peering | undefined> {
-    return this.#view.read(name)
+  read(name: string, withServices?: boolean): Reading<Peering | undefined> {
+    return this.#view.read(name, withServices)
   }
 
   /** Returns the roots of this cluster that the peer has acknowledged. `id` is the peering's id. */

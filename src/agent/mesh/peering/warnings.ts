@@ -77,14 +77,23 @@ export function warningsOf(
   }
   warnings.push(...lostUpdates(status))
   // Services that are still being stored or deleted are not missing.
-  const imported = status.storing ? [] : (status.importedServices ?? [])
-  const empty = imported.filter(name => tables.instances(name, peer).value.length === 0)
+  const empty = status.storing || !status.importedServices ? [] : withoutInstances(status.importedServices, peer, tables)
   if (empty.length > 0) {
     warnings.push(
       `exported by the peer, but no instance was received: ${listed(empty)}; not registered there, or too large to be sent: its operator sees which`,
     )
   }
   return warnings
+}
+
+const emptyByList = new WeakMap<readonly string[], { index: number; names: string[] }>()
+
+/** The result is cached until the peer's list or its instances change, because `why` reads the peering for each service. */
+function withoutInstances(imported: readonly string[], peer: string, tables: Tables): string[] {
+  const index = tables.indexOf([`imported/${peer}`])
+  if (emptyByList.get(imported)?.index !== index)
+    emptyByList.set(imported, { index, names: imported.filter(name => tables.instances(name, peer).value.length === 0) })
+  return emptyByList.get(imported)!.names
 }
 
 export function* lostUpdates({ oversized, lastNack, lastRefusal, refusedBundle }: SessionStatus): Generator<string> {

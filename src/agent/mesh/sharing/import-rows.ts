@@ -15,7 +15,7 @@ import { quotaText } from '../../../mesh/config/quotas.ts'
 import { coversService, hostsOfService } from '../../../mesh/names/imported-hosts.ts'
 import { nameKey, sidecarSuffix } from '../../../mesh/names/service-name.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
-import { type KnownTerms, requestsText, shareOf } from '../../../mesh/sharing/terms.ts'
+import { type KnownTerms, requestsText, shareOf, sharesByService } from '../../../mesh/sharing/terms.ts'
 import type { ImportRow } from '../../../wire/sharing/imports.ts'
 import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
@@ -41,14 +41,13 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
   const hosts = importedHosts(entries)
   const withInstances = tables.importedServices(peer).value.map(({ service }) => nameKey(withoutSuffix(service)))
   const exported = new Set([...withInstances, ...tables.importedNames(peer).value])
-  const shares = groupedByService(terms)
+  const shares = sharesByService(terms)
   const known = [...new Set([...exported, ...shares.keys()])]
   const unmatched = ownItems.filter(({ name }) => !known.some(each => coversService(name, each)))
   return [...known, ...new Set(unmatched.map(each => nameKey(each.name)))].sort(compareText).flatMap(service => {
-    const own = shares.get(service)
     const listed = items.flatMap(({ name, callers }) => (coversService(name, service) ? callers : []))
     const ownCallers = new Set(ownItems.flatMap(each => (nameKey(each.name) === service ? each.callers : [])))
-    const named = [...(own?.grants ?? []), ...(own?.ended ?? [])].map(each => each.caller)
+    const named = (shares.get(service) ?? []).map(each => each.caller)
     // If the peer names the allowed callers, an import for the caller `*` adds no row of its own.
     const callers = new Set([...named, ...listed.filter(each => each !== '*' || named.length === 0)])
     const isKnown = peer !== '*' && (terms ? !terms.isPartial : tables.trustBundle(peer).value !== undefined && !exported.has(service))
@@ -66,7 +65,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
       ...allPeersOfRow(entries, caller, service, peer),
       Hosts: hostsOfService(hosts, { service, peer }),
       ...(origins.length > 0 && { AllowedOrigins: origins }),
-      ...termsOfRow(own, service, caller, isKnown),
+      ...termsOfRow(terms, service, caller, isKnown),
       PeerLimits: quotaText(terms?.peerLimits),
     }))
   })
@@ -107,17 +106,6 @@ function termsOfRow(
     Limits: quotaText(share.limits),
     EndsAt: share.expiresAt ?? '',
   }
-}
-
-function groupedByService(terms: KnownTerms | undefined): Map<string, KnownTerms> {
-  const groups = new Map<string, KnownTerms>()
-  for (const each of [...(terms?.grants ?? []), ...(terms?.ended ?? [])]) {
-    const group = groups.get(nameKey(each.service)) ?? { grants: [], ended: [] }
-    groups.set(nameKey(each.service), group)
-    if ('how' in each) group.ended.push(each)
-    else group.grants.push(each)
-  }
-  return groups
 }
 
 function withoutSuffix(service: string): string {

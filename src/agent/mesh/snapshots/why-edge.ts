@@ -3,6 +3,7 @@
  * key.
  */
 import { X509Certificate } from 'node:crypto'
+import { RecentMap } from '../../../lib/collections/recent-map.ts'
 import { missingCertificates } from '../../../mesh/edge/binding.ts'
 import type { EdgeCertificate } from '../../../mesh/snapshot/edge-listener.ts'
 import type { CertificateFit, EdgeFacts } from '../../../mesh/explain/why-edge.ts'
@@ -62,11 +63,16 @@ function inspect(certificate: EdgeCertificate, host: string, meshNames: readonly
   return { fit: has(false) ? 'exact' : has(true) ? 'wildcard' : 'none', facts }
 }
 
+/** `check` asks `why` for each import, and parsing the peer's roots again would be a tenth of each answer. */
+const parsed = new RecentMap<X509Certificate>(64)
+
 export function certificatesOf(pems: readonly string[]): WhyCertificate[] {
   const now = Date.now()
   return pems.flatMap(pem => {
     try {
-      const { subject, validFrom, validTo } = new X509Certificate(pem)
+      const certificate = parsed.get(pem) ?? new X509Certificate(pem)
+      parsed.set(pem, certificate)
+      const { subject, validFrom, validTo } = certificate
       const [notBefore, notAfter] = [new Date(validFrom), new Date(validTo)] as const
       const dates = { notBefore: notBefore.toISOString(), notAfter: notAfter.toISOString() }
       return [{ subject: subject ?? '', ...dates, expired: notAfter.getTime() <= now }]

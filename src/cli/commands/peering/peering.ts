@@ -203,7 +203,7 @@ async function read(call: AgentCall<{ name?: string; format: string }>): Promise
   const { client, flags, context, sameAgent } = call
   const format = checkFormat(flags.format)
   const name = nameOf(flags)
-  const answer = await doing('reading peerings', client.call('GET', peeringPath(name), {}, [404]))
+  const answer = await doing('reading peerings', client.call('GET', peeringPath(name), { query: { freshness: 'true' } }, [404]))
   if (answer.status === 404) throw new UserError(`No peering with name ${name} found.`)
   const peering = client.parse(answer.body)
   say(context, format === 'json' ? JSON.stringify(peering) : describe(peering, sameAgent))

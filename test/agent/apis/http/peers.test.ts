@@ -74,12 +74,12 @@ t.test('an exported service is seen with ?peer= on every endpoint of catalog and
   })
   t.notOk('Freshness' in (json(await call(east, 'GET', '/v1/health/service/billing')) as object[])[0]!, 'what is our own has no age')
   const confirmed = (value: unknown) => JSON.stringify(value).match(/"Evidence":"digest"/g)?.length === 2
-  const { StreamStatus: status } = (await becomes(west, '/v1/peering/east', confirmed)) as Confirmed
+  const { StreamStatus: status } = (await becomes(west, '/v1/peering/east?freshness', confirmed)) as Confirmed
   t.match(status.Freshness, { State: 'FRESH', AgeMs: Number, Evidence: 'digest', Repairs: 0, Disagreements: 0 })
   t.match(status.ImportedFreshness, [{ Service: 'billing', State: 'FRESH', AgeMs: Number, Evidence: 'digest' }])
   const [listed] = json(await call(west, 'GET', '/v1/peerings')) as Confirmed[]
   t.match(listed!.StreamStatus.Freshness, { State: 'FRESH', Evidence: 'digest' })
-  t.notOk('ImportedFreshness' in listed!.StreamStatus, 'every service only where one peering is read')
+  t.notOk('ImportedFreshness' in listed!.StreamStatus, 'the freshness of each service is sent only on request')
   for (const path of [
     '/v1/health/service/billing',
     '/v1/health/checks/billing',

@@ -116,7 +116,7 @@ void t.test('a restarted importer knows no age until the peer has spoken', async
   const unknown = { state: 'STALE', ageMs: null, evidence: null }
   t.same(freshness(west, 'east'), { ...unknown, repairs: 0, disagreements: 0 })
   t.same(west.peerings.freshness('east', 'web'), unknown)
-  t.same(west.peerings.read('east').value?.streamStatus.importedFreshness, [
+  t.same(west.peerings.read('east', true).value?.streamStatus.importedFreshness, [
     { service: 'api', ...unknown },
     { service: 'web', ...unknown },
   ])

@@ -129,7 +129,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     needs: readsPeerings,
     isVolatile: true,
     read({ agent, query }, reads) {
-      const peering = reads.read(agent.peerings.read(query.get('name').toLowerCase()))
+      const peering = reads.read(agent.peerings.read(query.get('name').toLowerCase(), true))
       if (!peering) return null
       // Pick the fields explicitly, because the stored peering has more than the API shows.
       const { id, name, state, meta, peerId, peerServerAddresses, streamStatus, warnings, remote, ways, createIndex, modifyIndex } = peering

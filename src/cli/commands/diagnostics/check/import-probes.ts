@@ -2,7 +2,7 @@
 import type { AgentClient } from '../../../../api-client/client.ts'
 import { decode } from '../../../../lib/shape.ts'
 import { WhyReport } from '../../../../mesh/explain/why-report.ts'
-import { someCaller } from '../../../../mesh/names/service-name.ts'
+import { nameKey, someCaller } from '../../../../mesh/names/service-name.ts'
 import { hostOf } from '../../../../mesh/plan/mesh-names.ts'
 import type { ImportRow } from '../../../../wire/sharing/imports.ts'
 import { listIfKnown } from '../../../list-entries.ts'
@@ -36,9 +36,10 @@ export async function probeImports(client: AgentClient, peer: string, rows: read
   const names = Object.keys(await client.json('GET', '/v1/catalog/services', { query: { peer } }))
   const services = names.flatMap(name => /^(.+)-sidecar-proxy$/.exec(name)?.[1] ?? [])
   const result: ImportProbes = { probes: [], unimported: [], unreachable: [] }
+  const rowsByService = Map.groupBy(rows, row => row.Service)
   let testsSize = true
   const probe = async (service: string): Promise<ServiceProbe[]> => {
-    const source = allowedCaller(rows, service, someCaller)
+    const source = allowedCaller(rowsByService.get(nameKey(service)) ?? [], service, someCaller)
     if (source === undefined) {
       result.unimported.push(service)
       return []

@@ -76,7 +76,7 @@ async function establish(call: Call) {
 async function read(call: Call) {
   requirePeering(call)
   if (call.rest === '') throw badRequest('Must specify a name to fetch.')
-  const reading = await blockingRead(call, () => call.agent.peerings.read(call.rest.toLowerCase()))
+  const reading = await blockingRead(call, () => call.agent.peerings.read(call.rest.toLowerCase(), call.query.has('freshness')))
   if (!reading.value) throw new MeshError('not-found', `Peering not found for ${JSON.stringify(call.rest)}`)
   return json(encode(Peering, reading.value), metaHeaders(reading))
 }
@@ -130,8 +130,8 @@ export const peeringRoutes: Route[] = [
     scope: 'partition',
     atLeader: true,
     needs: permission('peering', 'read'),
-    takes: ['index', 'wait'],
-    what: 'returns a peering',
+    takes: ['index', 'wait', 'freshness'],
+    what: 'returns a peering; ?freshness adds the age of each imported service',
     handler: read,
   }),
   route('DELETE', '/v1/peering/*', {

@@ -1,5 +1,5 @@
 /** Reads an agent's config entries, datacenter, default intention policy and services, so that a command can evaluate calls locally. */
-import { doing } from '../api-client/errors.ts'
+import { doing, statusOf } from '../api-client/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import { EntrySet, readEntry } from '../mesh/validation/entry-set.ts'
 import { parseConfigEntry, type ConfigEntry } from '../mesh/config/config-entry.ts'
@@ -9,7 +9,6 @@ import type { AgentClient } from '../api-client/client.ts'
 import { apiPath } from '../api-client/api-path.ts'
 import { type Revocations, revocationsIn } from '../mesh/access/revocations.ts'
 import { withStoredTerms } from '../mesh/sharing/share-state.ts'
-import { openItemsPath } from '../wire/sharing/apply.ts'
 import { listIfKnown } from './list-entries.ts'
 
 const kinds = [
@@ -55,10 +54,15 @@ function withRevocationMarks(entry: ConfigEntry): ConfigEntry {
   return { ...entry, sources: entry.sources.map(each => (each.action === 'deny' ? withStoredTerms(each, undefined) : each)) }
 }
 
-/** Returns undefined if the token may not read the revocations. Consul has none. */
+/** Returns undefined if the token may not read the revocations. An agent without the route, such as Consul, has none. */
 export async function agentRevocations(client: AgentClient): Promise<Revocations | undefined> {
-  const { status, body } = await doing('reading the revocations of the agent', client.call('GET', openItemsPath, {}, [403, 404]))
-  return status === 403 ? undefined : revocationsIn(status === 404 ? [] : Object.values(client.parse(body).histories ?? {}))
+  const reading = client.json('GET', '/v1/internal/isthmus/revocations').catch((error: unknown) => {
+    if (statusOf(error) === 404) return []
+    if (statusOf(error) === 403) return undefined
+    throw error
+  })
+  const histories = await doing('reading the revocations of the agent', reading)
+  return histories && revocationsIn(histories)
 }
 
 /** Reads the config entries of gateways. They are parsed but not validated, because the API returns a certificate without its private key. */

@@ -1,6 +1,7 @@
 /** The requests and responses of the routes for config entries and discovery chains. */
 import * as z from 'zod'
 import type { ConfigEntryKind, configEntryKinds } from '../../mesh/config/config-entry.ts'
+import type { History } from '../../mesh/apply/history.ts'
 import type { Wire } from '../../lib/wire-form.ts'
 import type { ChainAnswer } from '../../mesh/routing/discovery-chain.ts'
 import type { AccessReport } from '../sharing/access-report.ts'
@@ -67,6 +68,7 @@ export interface ConfigApi {
   'GET /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
   'POST /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
   'PUT /v1/isthmus/config': { request: typeof WriteAllRequest; response: WriteAllResult }
+  'GET /v1/internal/isthmus/revocations': { response: History[] }
   'POST /v1/isthmus/whatif': { request: typeof WhatIfRequest; response: WhatIfAnswer }
 }
 

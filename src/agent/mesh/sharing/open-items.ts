@@ -14,11 +14,11 @@ import { managedSidecars } from '../../state/catalog/pending-changes.ts'
 import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { appRows } from './apps.ts'
-import { shareRows } from './share-rows.ts'
+import { allShareRows } from './share-rows.ts'
 import { sharingView } from './sharing-view.ts'
 
 /** The result is not filtered by ACLs. A hidden share would look like a revoked one. */
-export function openItems(tables: Tables, datacenter: string): OpenItems {
+export async function openItems(tables: Tables, datacenter: string): Promise<OpenItems> {
   const view = sharingView({ tables, datacenter })
   const entries = tables.configEntries('imported-services').value
   const importsOf = (list: 'services' | 'allPeers') =>
@@ -26,20 +26,24 @@ export function openItems(tables: Tables, datacenter: string): OpenItems {
   // A file's share does not depend on a sameness group, so one that only a group opens is not there yet.
   const isByGroup = (row: ShareRow) => row.Group !== undefined && row.State === 'active'
   const keyOf = (row: ShareRow) => shareKey(row.Service, `${row.Caller}@${row.Peer}`)
-  const rows = shareRows(view, tables)
-  return {
+  // Read these before the first pause, so that they show the same revision as the shares.
+  const others = {
     peers: tables
       .peerings()
       .value.flatMap(({ name, state, peerVersion }) =>
         state === 'DELETING' ? [] : { name, isKubernetes: isKubernetesBuild(peerVersion) },
       ),
     apps: appRows(view, managementAuthorizer).map(({ Name, Node, URL }) => ({ name: Name, node: Node, url: URL })),
-    shares: Object.fromEntries(rows.filter(row => !isByGroup(row)).map(row => [keyOf(row), openShare(row)])),
-    groups: Object.fromEntries(rows.filter(isByGroup).map(row => [keyOf(row), row.Group!])),
     imports: importsOf('services'),
     allPeers: importsOf('allPeers'),
     ports: openPorts(tables),
     histories: Object.fromEntries(Array.from(tables.histories.values(), each => [each.id, each])),
+  }
+  const { rows } = await allShareRows({ tables, datacenter }, tables)
+  return {
+    ...others,
+    shares: Object.fromEntries(rows.filter(row => !isByGroup(row)).map(row => [keyOf(row), openShare(row)])),
+    groups: Object.fromEntries(rows.filter(isByGroup).map(row => [keyOf(row), row.Group!])),
   }
 }
 

@@ -22,7 +22,7 @@ interface Cluster {
 /** Call this before the restore, and the returned function afterwards. */
 export async function watchFiles({ tables, appliedFiles, config }: Cluster): Promise<() => Promise<AdviceText[]>> {
   const isOwn = ({ node }: AppliedEntry) => isSameName(node, config.nodeName)
-  const read = async () => ({ open: openItems(tables, config.datacenter), records: await appliedFiles.list() })
+  const read = async () => ({ open: await openItems(tables, config.datacenter), records: await appliedFiles.list() })
   const before = await read()
   return async () => {
     const { open, records } = await read()

@@ -29,8 +29,11 @@ import { openItems } from '../../mesh/sharing/open-items.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import type { Found } from './problems.ts'
 
-export function* fileProblems(entries: readonly AppliedEntry[], scene: TrafficScene, by: Authorizer): Generator<Found> {
-  let open: OpenItems | undefined
+export async function fileProblems(entries: readonly AppliedEntry[], scene: TrafficScene, by: Authorizer): Promise<Iterable<Found>> {
+  return entries.length === 0 ? [] : ofFiles(entries, await openItems(scene.tables, scene.datacenter), scene, by)
+}
+
+function* ofFiles(entries: readonly AppliedEntry[], open: OpenItems, scene: TrafficScene, by: Authorizer): Generator<Found> {
   for (const { node, applied } of entries) {
     const advice = `Unless "up --apply" follows the file, afterwards run on ${node}: isthmus apply ${shellWord(applied.file)}`
     for (const text of applied.failures) yield { kind: 'file-failed', severity: 'critical', text, advice: `Correct that. ${advice}` }
@@ -39,7 +42,6 @@ export function* fileProblems(entries: readonly AppliedEntry[], scene: TrafficSc
       yield { kind: 'file-skipped', text, advice: `${remedy} ${advice}` }
     // A run in progress records an item before it opens it, and closes it before it forgets it.
     if (applied.leaseEndMs > scene.nowMs) continue
-    open ??= openItems(scene.tables, scene.datacenter)
     for (const each of [...endedItems(applied, open), ...changedItems(applied, open, node), ...unevenItems(node, applied, entries, open)])
       if (!each.service || by.allows('intention', 'read', each.service)) yield each
   }

@@ -5,16 +5,21 @@ import { namesWithoutDefaultFailover } from '../../state/catalog/entries/chains.
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import type { Found } from './problems.ts'
 
-export function* longChainProblems({ tables, datacenter }: Pick<TrafficScene, 'tables' | 'datacenter'>, by: Authorizer): Generator<Found> {
+export async function longChainProblems(
+  { tables, datacenter }: Pick<TrafficScene, 'tables' | 'datacenter'>,
+  by: Authorizer,
+): Promise<Found[]> {
   const group = tables.defaultGroup().value
-  if (group === undefined) return
+  if (group === undefined) return []
   const cause = `sameness-group/${group.name} makes its discovery chain too long`
-  for (const service of namesWithoutDefaultFailover(tables, datacenter).filter(name => by.allows('service', 'read', name)))
-    yield {
+  const names = await namesWithoutDefaultFailover(tables, datacenter)
+  return names
+    .filter(name => by.allows('service', 'read', name))
+    .map(service => ({
       kind: 'failover-omitted',
       service,
       cause,
       text: `Calls to ${service} do not fail over to the default group, because ${cause}.`,
       advice: `To shorten it, ${shorteningAdvice}.`,
-    }
+    }))
 }

@@ -12,6 +12,7 @@ import { hasEnded } from '../../../mesh/peering/peering.ts'
 import type { Problem } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
 import type { ShareRow } from '../../../wire/sharing/shares.ts'
+import { chainNames } from '../../state/catalog/entries/chains.ts'
 import { isTerminating } from '../../state/catalog/entries/linked-services.ts'
 import { servingInstances } from '../../state/catalog/liveness-check.ts'
 import { VisibleTables } from '../../state/catalog/tables/visible-tables.ts'
@@ -25,6 +26,12 @@ import type { Found } from './problems.ts'
 const warnsMs = 3 * 86_400_000
 
 type Finding = Pick<Found, 'kind' | 'severity' | 'text' | 'advice'>
+
+interface Routing {
+  view: SharingView
+  /** The `nameKey` of each service that has a router, a splitter or a resolver. */
+  routed: ReadonlySet<string>
+}
 
 /** `known` are the problems that other rules have found. */
 export async function shareProblems(facts: Facts, known: readonly Problem[], by: Authorizer): Promise<Found[]> {
@@ -52,8 +59,9 @@ export async function shareProblems(facts: Facts, known: readonly Problem[], by:
     if (isOpen && isOwn && peering && !hasEnded(peering) && by.allows('service', 'read', Service)) callable.push(row)
   })
   const down = downServices(known)
+  const routing = { view, routed: new Set(chainNames(tables).value.map(nameKey)) }
   const byService = Map.groupBy(callable, row => row.Service)
-  await forEachInSlices(byService, ([service, own]) => down.has(nameKey(service)) || found.push(...ofService(own, view, facts, by)))
+  await forEachInSlices(byService, ([service, own]) => down.has(nameKey(service)) || found.push(...ofService(own, routing, facts, by)))
   return found
 }
 
@@ -111,12 +119,15 @@ function staysAtService(service: string, chain: DiscoveryChain | undefined): boo
 }
 
 /** Reports a service that no partner can reach. `why` is asked once for all partners, and not if a healthy sidecar takes all calls. */
-function* ofService(rows: readonly ShareRow[], view: SharingView, { scene: { tables }, explain }: Facts, by: Authorizer): Generator<Found> {
+function* ofService(
+  rows: readonly ShareRow[],
+  { view, routed }: Routing,
+  { scene: { tables }, explain }: Facts,
+  by: Authorizer,
+): Generator<Found> {
   const { Service: service, Caller, Peer } = rows.find(row => !tables.peering(row.Peer).value?.guest) ?? rows[0]!
   const instances = tables.connectInstances(service).value
-  const isRouted = (['service-router', 'service-splitter', 'service-resolver'] as const).some(
-    kind => tables.configEntry(kind, service).value,
-  )
+  const isRouted = routed.has(nameKey(service))
   const isLinked = instances.some(isTerminating)
   const isPlain = !isRouted && !isLinked
   const staysHere = !isRouted || (!rows.some(row => row.Members) && staysAtService(service, view.access.entries.chain?.(service)))

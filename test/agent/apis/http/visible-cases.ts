@@ -338,6 +338,7 @@ export const visibleCases: VisibleCase[] = [
     path: '/v1/internal/isthmus/views?view=:key%3Fname=a/x',
     rows: (json: { views: Record<string, { value?: Json }> }) => (json.views['key?name=a/x']!.value ? [['a/x', ['key:read:a/x']]] : []),
   },
+  { route: '/v1/internal/isthmus/revocations', needs: ['mesh:read', 'peering:read'] },
   {
     method: 'POST',
     route: '/v1/isthmus/whatif',

@@ -30,7 +30,7 @@ const router = (length: number) => ({
   Routes: Array.from({ length }, (_, i) => ({ Match: { HTTP: { PathPrefix: `/${i}/` } }, Destination: { Service: `part-${i}` } })),
 })
 const isAccepted = (body: object) => write(body).catch(() => false)
-const problems = () => [...longChainProblems({ tables: scene.tables, datacenter: 'dc1' }, managementAuthorizer)]
+const problems = () => longChainProblems({ tables: scene.tables, datacenter: 'dc1' }, managementAuthorizer)
 
 function callersChain() {
   const request = { service: 'api', datacenter: 'dc1', trustDomain: 'aaaaaaaa-0000-0000-0000-000000000001.consul', localCaller: {} }
@@ -70,7 +70,7 @@ t.test('a stored chain that is too long is served without the default group, is 
   const ops = [putRecord(keys.configEntry('sameness-group', 'shop'), entryOf(group(250)))]
   await commit(scene.store, scene.tables, () => ({ result: true, ops }))
   t.equal(Object.keys(callersChain().chain.targets).length, 41, 'callers get the local targets')
-  t.match(problems(), [{ kind: 'failover-omitted', service: 'api', text: /sameness-group\/shop/ }], 'the problem names the group')
+  t.match(await problems(), [{ kind: 'failover-omitted', service: 'api', text: /sameness-group\/shop/ }], 'the problem names the group')
   t.ok(await write(group(249)), 'a member can leave')
   t.ok(
     await write({ Kind: 'exported-services', Name: 'default', Services: [{ Name: 'api', Consumers: [{ Peer: 'a' }] }] }),
@@ -80,7 +80,7 @@ t.test('a stored chain that is too long is served without the default group, is 
   await t.rejects(write(group(250)), /remove members/, 'the chain cannot grow')
   await write(group(20))
   t.equal(Object.keys(callersChain().chain.targets).length, 40 * 21, 'the failover returns')
-  t.same(problems(), [], 'the problem has ended')
+  t.same(await problems(), [], 'the problem has ended')
 })
 
 t.test('a resolver that only TCP upstreams reach is validated, too', async t => {

@@ -2,6 +2,7 @@
  * Compiles discovery chains from the config entries in the in-memory tables, and returns the topics (change notifications) that each chain
  * depends on. Also checks whether all affected chains stay valid when an entry is written or deleted.
  */
+import { filterInSlices } from '../../../../lib/time/slices.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
 import { membersOnlyIn } from '../../../../mesh/config/sameness-group.ts'
@@ -181,12 +182,12 @@ function demandValidForTcp(named: Pick<ChainRequest, 'service' | 'datacenter'>, 
 const withoutDefaultFailover = new WeakMap<Tables, { index: number; names: string[] }>()
 
 /** Returns the names whose callers get no failover to the default sameness group, because it would make their chains too long. */
-export function namesWithoutDefaultFailover(tables: Tables, datacenter: string): string[] {
-  const { index } = tables.configEntries()
+export async function namesWithoutDefaultFailover(tables: Tables, datacenter: string): Promise<string[]> {
+  const index = tables.latest('config')
   const known = withoutDefaultFailover.get(tables)
   if (known?.index === index) return known.names
   const entries = new TableEntries(tables)
-  const names = chainNames(tables).value.filter(service => {
+  const names = await filterInSlices(chainNames(tables).value, service => {
     const measured = measureChain({ service, datacenter }, entries)
     return measured.ok && measured.length > Math.max(chainLimits.maxServedLength, measured.ownLength)
   })

@@ -4,6 +4,7 @@
  */
 import { plainText } from '../../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
+import type { History } from '../../../../../mesh/apply/history.ts'
 import { configEntryName } from '../../../../../mesh/validation/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
 import { restrictionWarnings } from '../../../../../mesh/validation/restrictions.ts'
@@ -13,13 +14,14 @@ import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../../
 import { shown } from '../../../../../mesh/names/service-name.ts'
 import type { OutcomeJson, WhatIfAnswer } from '../../../../../wire/views/ui-views.ts'
 import { badRequest } from '../../errors.ts'
-import { handlerDemands } from '../../needs.ts'
+import { handlerDemands, permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
 import { afterDeletion, hostSettingsNote, withHostSettings } from '../../../../state/catalog/entries/host-settings.ts'
 import { observedServices } from '../../../../state/catalog/observed-services.ts'
+import { readsStatus } from '../peering/status.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { nameNotes } from './whatif-names.ts'
@@ -41,7 +43,7 @@ async function preview(call: Call) {
   caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
   const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
   const rests = remove.flatMap(each => afterDeletion(each.kind, unfiltered) ?? [])
-  const histories = change.lifts ? [] : [...unfiltered.histories.values()].filter(({ id }) => mayReadHistory(viewerOf(call), id))
+  const histories = change.lifts ? [] : revocationHistories(call)
   const { after, notes } = previewWrite(before, {
     write: [...write.map(each => withHostSettings(each, unfiltered)), ...rests],
     remove,
@@ -108,6 +110,10 @@ async function preview(call: Call) {
   } satisfies WhatIfAnswer)
 }
 
+function revocationHistories(call: Call): History[] {
+  return [...call.unfiltered.histories.values()].filter(({ id, marks }) => marks?.length && mayReadHistory(viewerOf(call), id))
+}
+
 function outcomeJson(outcome: Outcome): OutcomeJson {
   const { verdict, text, targets } = outcome
   return {
@@ -130,6 +136,12 @@ function nameOf({ kind, name }: { kind: string; name: string }): EntryName {
 }
 
 export const whatifRoutes: Route[] = [
+  route('GET', '/v1/internal/isthmus/revocations', {
+    scope: 'partition',
+    needs: permissions(readsStatus),
+    what: 'returns the histories that have revocations, for `isthmus whatif`',
+    handler: call => json(revocationHistories(call)),
+  }),
   route('POST', '/v1/isthmus/whatif', {
     scope: 'partition',
     needs: handlerDemands('what writing or deleting the entries needs'),

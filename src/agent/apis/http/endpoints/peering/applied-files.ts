@@ -60,7 +60,7 @@ async function apply(call: LocalCall) {
 async function visibleItems(call: Call): Promise<OpenItems> {
   const { unfiltered: tables, agent } = call
   await tables.catchUp()
-  const [open, by] = [openItems(tables, agent.config.datacenter), viewerOf(call)]
+  const [open, by] = [await openItems(tables, agent.config.datacenter), viewerOf(call)]
   return {
     ...open,
     nowMs: Date.now(),

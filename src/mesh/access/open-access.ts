@@ -1,7 +1,6 @@
 /** Finds the calls that are still allowed after a revocation. Each finding comes with the command that revokes the access. */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { type Advice, advise } from '../../lib/text/advice.ts'
-import { listed } from '../../lib/text/listed.ts'
 import { auditMeta } from '../authorization/intention-sources.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import type { IntentionSource, ServiceIntentions } from '../config/intention-entry.ts'
@@ -61,10 +60,18 @@ export function accessOf(caller: Caller, service: string, rules: AccessRules): O
 
 /** Expands the wildcards into the callers and services that have intentions of their own. Exports are not considered. */
 function openCalls(caller: Caller, service: string, rules: AccessRules): NameAccess[] {
-  const { access, mayRead } = rules
-  const named = () => rules.intentions.flatMap(each => (each.name !== '*' && sourcesFrom(each, caller).length > 0 ? each.name : []))
-  return (service === '*' ? [...named(), '*'] : [service])
-    .flatMap(name => (caller.name === '*' ? access.ofOrigin(caller, name) : access.of(caller, name)))
+  return (service === '*' ? [...servicesNaming(caller, rules)] : [service]).flatMap(name => openCallsAt(name, caller, service, rules))
+}
+
+/** Yields the services whose own intentions name the origin, and then `*`. */
+function* servicesNaming(origin: Origin, rules: AccessRules): Generator<string> {
+  for (const entry of rules.intentions) if (entry.name !== '*' && sourcesFrom(entry, origin).length > 0) yield entry.name
+  yield '*'
+}
+
+/** Returns the part of `openCalls` that goes to one name. */
+function openCallsAt(name: string, caller: Caller, service: string, { access, mayRead }: AccessRules): NameAccess[] {
+  return (caller.name === '*' ? access.ofOrigin(caller, name) : [access.of(caller, name)])
     .filter(each => each.caller.name === caller.name || isNamed(each))
     .filter(each => each.name === service || (each.own.source?.destination ?? '*') !== '*')
     .filter(each => each.isOpen && (isReadable(each, mayRead) || (isLocal(caller) && each.own.reason === 'default')))
@@ -91,14 +98,19 @@ function observing(service: string, { observed = new Map() }: AccessRules): Open
 /** Lists the access that a peer still has: in detail for the `changed` services, and as one summary for all others. */
 export function accessOfPeer(peer: string, changed: readonly string[], rules: AccessRules): OpenAccess[] {
   const anyCaller = { name: '*', peer }
-  const shared = new Set(openCalls(anyCaller, '*', rules).flatMap(({ name }) => (rules.isExported(name, anyCaller) ? name : [])))
-  const others = [...shared].filter(each => !changed.some(name => overlaps(each, name)))
+  const changedKeys = new Set(changed.map(nameKey))
+  const isChanged = (name: string) => (name === '*' ? changed.length > 0 : changedKeys.has(nameKey(name)))
+  const isShared = (name: string) => rules.isExported(name, anyCaller) && openCallsAt(name, anyCaller, '*', rules).length > 0
+  const unchanged = changedKeys.has('*') ? Iterator.from<string>([]) : servicesNaming(anyCaller, rules).filter(name => !isChanged(name))
+  // One share beyond the limit shows that the list is incomplete. Counting the rest would evaluate every share of the peer.
+  const others = [...unchanged.filter(isShared).take(maxAdvised + 1)]
   const detailed = [...new Set(changed)].flatMap(service => accessOf(anyCaller, service, rules))
   // Without services, the command also ends the access that the other lines name.
   const named = detailed.length > 0 && others.length <= maxAdvised ? others : []
   const ended = detailed.length > 0 && named.length === 0 ? 'all its shares' : 'it'
   const advice = advise(`To end ${ended}`, ['isthmus', 'unshare', ...named, '--peer', peer])
-  return [...detailed, ...(others.length > 0 ? [{ Text: `${peer} keeps its shares of ${listed(others)}.`, ...advice }] : [])]
+  const list = `${others.slice(0, maxAdvised).join(', ')}${others.length > maxAdvised ? ' and more' : ''}`
+  return [...detailed, ...(others.length > 0 ? [{ Text: `${peer} keeps its shares of ${list}.`, ...advice }] : [])]
 }
 
 /** Lists the intentions that allow a peer or partition to call a service that is not exported to it. A new export would reactivate them. */

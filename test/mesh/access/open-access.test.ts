@@ -2,7 +2,7 @@
 import t from 'tap'
 import type { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
 import { auditMeta } from '../../../src/mesh/authorization/intention-sources.ts'
-import { accessOf, dormantAccess, type AccessRules, type OpenAccess } from '../../../src/mesh/access/open-access.ts'
+import { accessOf, accessOfPeer, dormantAccess, type AccessRules, type OpenAccess } from '../../../src/mesh/access/open-access.ts'
 import { PartnerAccess } from '../../../src/mesh/access/partner-access.ts'
 
 /** Each rule is `ACTION CALLER[@PEER] SERVICE`. */
@@ -37,6 +37,22 @@ t.test('a wildcard keeps a caller allowed, unless a denial has precedence', asyn
   t.strictSame(open('allow web@east *', 'deny *@east api'), [], 'the service counts before the caller')
   t.equal(open('allow *@east api', 'deny web@east *').length, 1, 'a denial with less precedence')
   t.strictSame(open('allow *@south api', 'allow * api'), [], 'the wildcards of other origins')
+})
+
+t.test('a peer with more shares than a report lists is advised to end all of them', async t => {
+  const summaryOf = (count: number) => {
+    const rules = rulesOf(Array.from({ length: count + 1 }, (_, at) => `allow web@east s${at}`))
+    return accessOfPeer('east', ['s0'], rules).at(-1)!
+  }
+  const ten = Array.from({ length: 10 }, (_, at) => `s${at + 1}`)
+  t.has(summaryOf(10), {
+    Text: `east keeps its shares of ${ten.join(', ')}.`,
+    Advice: `To end it: isthmus unshare ${ten.join(' ')} --peer east`,
+  })
+  t.has(summaryOf(11), {
+    Text: `east keeps its shares of ${ten.join(', ')} and more.`,
+    Advice: 'To end all its shares: isthmus unshare --peer east',
+  })
 })
 
 t.test('the default policy allows only local callers', async t => {

@@ -21,6 +21,7 @@ import { CheckServiceNode as WireInstance } from '../../../wire/gen/service.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
 import { areAllStopping, lastResortOf } from '../../state/catalog/drains.ts'
 import { readTogether, type ReadSet } from '../../state/catalog/tables/read-set.ts'
+import { routingDefaults, routingDefaultsTopic } from '../../state/catalog/tables/routing-defaults.ts'
 import type { LastResortCause } from '../../../mesh/failures/avoidance.ts'
 import { isDrained, lastResortMeta } from '../../../mesh/routing/drain.ts'
 import { sharesSubsets } from '../../state/catalog/entries/subset-peers.ts'
@@ -36,8 +37,9 @@ import { addressesToWire, flatten, nodeToWire, toWire } from './instance-codec.t
 import { SharedNodeIds } from './shared-node-ids.ts'
 import { gatewayOffer } from './ways.ts'
 import { defaultPartition, otherPartition } from '../../../mesh/names/partition-name.ts'
-import { termsFor } from '../../../mesh/access/offered-terms.ts'
+import { OfferedTerms } from '../../../mesh/access/offered-terms.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
+import type { ProxyDefaults } from '../../../mesh/config/config-entry.ts'
 import { DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
 import {
   isExportedToPeer,
@@ -58,7 +60,7 @@ export interface ExporterOptions {
   serverAddresses: (() => Reading<string[]>) | undefined
 }
 
-/** Cached facts about one service, valid until one of its topics changes. */
+/** Cached facts about one service, valid until one of its topics or the routing defaults change. */
 interface Row {
   name: string
   topics: readonly string[]
@@ -104,17 +106,22 @@ export class Exporter {
   /** What the peer of the current stream has asked for beyond Consul's protocol. */
   extensions: Extensions | undefined
   #made = new Map<string, Made>()
-  /** Computing the terms reads the intentions of all peers, which would be too much for every digest. */
-  #madeTerms = { from: [] as unknown[], json: '' }
+  readonly #terms: OfferedTerms
+  /** The topics of the intentions behind the terms. Undefined if the peer gets no terms. */
+  #termsTopics: readonly string[] | undefined
+  /** The topics of the trust bundle and the server addresses. */
+  #clusterTopics: readonly string[] = []
   #gateways: Reading<readonly CheckServiceNode[]> = { value: [], index: 0, topics: [] }
   #areGatewaysStopping = false
+  /** The part of proxy-defaults that all rows were read with. It is compared by value, because its index also rises with other fields. */
+  #defaults: ProxyDefaults | undefined
   readonly #shared = new SharedNodeIds()
   /** Incremented when a node id starts or stops being used by several nodes (shared-node-ids.ts). */
   #sharings = 0
   /** Topics of each part of the last reading, and all of them. */
   #parts: (readonly string[])[] = []
   #topics: readonly string[] = []
-  /** For each topic, the names of the rows that depend on it. A topic is left out if anything other than rows also depends on it. */
+  /** For each topic, the names of the rows that depend on it. A topic is left out if its change needs a whole new reading. */
   #rowsOf = new Map<string, string[]>()
   /** Encoded instances by service name. */
   readonly #sets = new Map<string, EncodedSet & { sharings: number }>()
@@ -123,6 +130,7 @@ export class Exporter {
 
   constructor(options: ExporterOptions) {
     this.#options = options
+    this.#terms = new OfferedTerms(options.peer)
   }
 
   /**
@@ -135,7 +143,7 @@ export class Exporter {
     return { exported: this.#exported, topics: this.#topics }
   }
 
-  /** Updates single rows. Returns undefined when everything must be read again. */
+  /** Updates single rows, the terms and the resources of the cluster. Returns undefined when everything must be read again. */
   #amend(changedTopics: ReadonlySet<string>): ExportedResources | undefined {
     const names = new Set<string>()
     for (const topic of changedTopics) {
@@ -144,11 +152,14 @@ export class Exporter {
       for (const name of known) names.add(name)
     }
     const rows = Array.from(names, name => this.#readRow(name, this.#rows.get(name)))
+    let changesTerms = this.#termsTopics?.some(topic => changedTopics.has(topic))
     for (const row of rows) {
       const before = this.#rows.get(row.name)!
       if (before.ordinary !== row.ordinary || !isSameList(before.topics, row.topics)) return undefined
-      if (this.extensions?.terms && before.chain !== row.chain && !isSameJson(before.chain, row.chain)) return undefined
+      if (this.#termsTopics && before.chain !== row.chain) changesTerms = true
     }
+    const ofCluster = this.#clusterTopics.some(topic => changedTopics.has(topic)) ? this.#ofCluster(this.#made) : undefined
+    if (ofCluster && !isSameList(ofCluster.topics, this.#clusterTopics)) return undefined
     let flipped = false
     for (const row of rows) if (this.#keep(row)) flipped = true
     if (flipped) return undefined
@@ -164,7 +175,8 @@ export class Exporter {
       put(row.name + sidecarSuffix, this.#virtual(row, this.#made))
       if (!this.#isVirtual(row.name)) put(row.name, this.#plain(row, this.#made))
     }
-    return { ...this.#exported!, changed }
+    const { names: listed, list, services, ...others } = this.#exported!
+    return { names: listed, list: changesTerms ? this.#list(listed, this.#made) : list, services, ...(ofCluster?.value ?? others), changed }
   }
 
   /** Replaces a row. Returns true if that changed which node ids are shared, which affects the encoding of other rows. */
@@ -181,14 +193,17 @@ export class Exporter {
   }
 
   #readAll(changedTopics: ReadonlySet<string> | undefined): ExportedResources {
-    const { tables, ca, peer, serverAddresses } = this.#options
-    const holds = ({ topics, index }: Row): boolean =>
-      changedTopics ? !topics.some(topic => changedTopics.has(topic)) : tables.indexOf(topics) === index
+    const { tables, peer } = this.#options
     const shape: (readonly string[])[] = []
     const note = <T>(reading: Reading<T>): T => {
       shape.push(reading.topics)
       return reading.value
     }
+    const defaults = note(routingDefaults(tables))
+    const hasSameDefaults = isSameJson(defaults, this.#defaults)
+    this.#defaults = defaults
+    const holds = ({ topics, index }: Row): boolean =>
+      hasSameDefaults && (changedTopics ? !topics.some(topic => changedTopics.has(topic)) : tables.indexOf(topics) === index)
     const asked = new Set<string>()
     const row = (name: string): Row => {
       const before = this.#rows.get(name)
@@ -219,57 +234,61 @@ export class Exporter {
     this.#services = new Map()
     for (const each of rows) this.#services.set(each.name + sidecarSuffix, this.#virtual(each, made))
     for (const each of rows) if (!this.#isVirtual(each.name)) this.#services.set(each.name, this.#plain(each, made))
-    const rootReading = ca.roots()
-    const { roots } = note(rootReading)
-    const terms = this.extensions?.terms ? this.#terms(rows, note) : undefined
-    const revocations = this.extensions?.revocations ? this.#revocations(note) : undefined
-    const exported: ExportedResources = {
-      names,
-      list: this.#make(made, 'list', [names.join('\n'), terms], () =>
-        ExportedServiceList.encode(withTerms({ Services: names }, terms)).finish(),
-      ),
-      services: this.#services,
-      bundle: this.#make(made, 'bundle', [rootReading.index, revocations?.revocations.id, JSON.stringify(revocations?.confirmation)], () =>
-        encodeBundle(ca.trustDomain, roots, tables.partitionName, revocations),
-      ),
-    }
-    const addresses = serverAddresses && note(serverAddresses())
-    if (addresses && addresses.length > 0) {
-      const offer = this.isMarked ? note(gatewayOffer(tables, peer)) : undefined
-      const message = offer ? withOffer({ Addresses: addresses }, offer) : { Addresses: addresses }
-      exported.addresses = this.#make(made, 'addresses', [...addresses, JSON.stringify(offer)], () =>
-        PeeringServerAddresses.encode(message).finish(),
-      )
-    }
+    const sendsTerms = this.extensions?.terms && !note(tables.configEntry('mesh', 'mesh'))?.hideTermsFromPeers
+    this.#termsTopics = sendsTerms ? tables.intentionsFor(peer).topics : undefined
+    const ofCluster = this.#ofCluster(made)
+    this.#clusterTopics = ofCluster.topics
+    const exported = { names, list: this.#list(names, made), services: this.#services, ...ofCluster.value }
     this.#made = made
     this.#dependOn(shape)
     return exported
   }
 
-  /** Returns the terms of the peer's shares as JSON, or undefined if the mesh config entry hides them. */
-  #terms(rows: readonly Row[], note: <T>(reading: Reading<T>) => T): string | undefined {
-    const { tables, peer } = this.#options
-    const mesh = note(tables.configEntry('mesh', 'mesh'))
-    if (mesh?.hideTermsFromPeers) return undefined
-    const intentions = tables.intentionsFor(peer)
-    const [entries, from] = [note(intentions), [mesh, intentions.index, ...rows]]
-    if (!isSameList(from, this.#madeTerms.from))
-      this.#madeTerms = { from, json: JSON.stringify(termsFor(peer, rows, entries, limitOfPeer(mesh?.peerLimits, peer))) }
-    return this.#madeTerms.json
+  /** Encodes the resources that depend on no service. */
+  #ofCluster(into: Map<string, Made>): Reading<Pick<ExportedResources, 'bundle' | 'addresses'>> {
+    const { tables, ca, peer, serverAddresses } = this.#options
+    return readTogether(reads => {
+      const rootReading = ca.roots()
+      const { roots } = reads.read(rootReading)
+      const revocations = this.extensions?.revocations ? this.#revocations(reads) : undefined
+      const from = [rootReading.index, revocations?.revocations.id, JSON.stringify(revocations?.confirmation)]
+      const bundle = this.#make(into, 'bundle', from, () => encodeBundle(ca.trustDomain, roots, tables.partitionName, revocations))
+      const addresses = serverAddresses && reads.read(serverAddresses())
+      if (!addresses || addresses.length === 0) return { bundle }
+      const offer = this.isMarked ? reads.read(gatewayOffer(tables, peer)) : undefined
+      const message = offer ? withOffer({ Addresses: addresses }, offer) : { Addresses: addresses }
+      const encode = () => PeeringServerAddresses.encode(message).finish()
+      return { bundle, addresses: this.#make(into, 'addresses', [...addresses, JSON.stringify(offer)], encode) }
+    })
   }
 
-  #revocations(note: <T>(reading: Reading<T>) => T): PeerRevocations {
+  /** Encodes the list of exported services. The names and the terms are separate fields, so they are encoded apart and concatenated. */
+  #list(names: readonly string[], into: Map<string, Made>): ExportedResource {
+    const listed = this.#make(into, 'names', names, () => ExportedServiceList.encode({ Services: [...names] }).finish())
+    if (!this.#termsTopics) return listed
     const { tables, peer } = this.#options
-    const { list } = listForPeers(note(tables.revoked()), tables.partitionName)
-    return { revocations: list, confirmation: note(tables.peering(peer))?.ownConfirmation }
+    const [mesh, intentions] = [tables.configEntry('mesh', 'mesh').value, tables.intentionsFor(peer)]
+    const rows = names.map(name => this.#rows.get(name)!)
+    return this.#make(into, 'list', [mesh, intentions.index, ...rows], () => {
+      const get = (service: string) => tables.configEntry('service-intentions', service).value
+      const terms = this.#terms.json(rows, { all: intentions.value, get }, limitOfPeer(mesh?.peerLimits, peer))
+      return Buffer.concat([listed.value, ExportedServiceList.encode(withTerms({ Services: [] }, terms)).finish()])
+    })
+  }
+
+  #revocations(reads: ReadSet): PeerRevocations {
+    const { tables, peer } = this.#options
+    const { list } = listForPeers(reads.read(tables.revoked()), tables.partitionName)
+    return { revocations: list, confirmation: reads.read(tables.peering(peer))?.ownConfirmation }
   }
 
   #dependOn(shape: (readonly string[])[]): void {
-    const parts = [...shape, ...Array.from(this.#rows.values(), row => row.topics)]
+    const amendable = [...(this.#termsTopics ?? []), ...this.#clusterTopics]
+    const parts = [...shape, amendable, ...Array.from(this.#rows.values(), row => row.topics)]
     if (isSame(parts, this.#parts)) return
     this.#parts = parts
     this.#topics = [...new Set(parts.flat())]
-    this.#rowsOf = new Map()
+    this.#rowsOf = new Map(amendable.map(topic => [topic, []]))
     for (const { name, topics } of this.#rows.values()) {
       for (const topic of topics) {
         const names = this.#rowsOf.get(topic)
@@ -358,10 +377,11 @@ export class Exporter {
     const serving = behind.filter(({ value }) => servingInstances(value).healthy > 0).map(each => each.service)
     const lastResort = readTogether(reads => lastResortOfName(name, serving, tables, reads))
     const readings = [instances, connect, chain, lastResort, member, ...behind]
+    const topics = [...new Set(readings.flatMap(each => each.topics))].filter(topic => topic !== routingDefaultsTopic)
     return {
       name,
-      topics: [...new Set(readings.flatMap(each => each.topics))],
-      index: Math.max(...readings.map(each => each.index)),
+      topics,
+      index: tables.indexOf(topics),
       ordinary: plain.length > 0,
       mesh: [connect, ...behind].some(({ value }) => value.length > 0),
       protocol: compiled?.protocol ?? 'tcp',

@@ -56,6 +56,8 @@ interface Due {
   /** Virtual proxies that are no longer exported. They are sent without instances, before the service list. */
   retracted: Set<string>
   list: boolean
+  /** True if the digest may have services that the next list drops. */
+  sweep: boolean
   services: Set<string>
 }
 
@@ -77,7 +79,7 @@ export function newOutbox(): Outbox {
   return {
     subscribed: new Set(),
     exported: undefined,
-    due: { retracted: new Set(), list: false, services: new Set() },
+    due: { retracted: new Set(), list: false, sweep: false, services: new Set() },
     sent,
     resourceDigest: newResourceDigest(),
     nonce: 0,
@@ -91,10 +93,12 @@ export function oversizedOf(outbox: Outbox): Oversized[] {
 }
 
 export function setExported(outbox: Outbox, exported: ExportedResources): void {
-  const first = outbox.exported === undefined
+  const before = outbox.exported
   outbox.exported = exported
-  if (!exported.changed || first) findDue(outbox)
+  if (!exported.changed || !before) findDue(outbox)
   else for (const id of exported.changed) outbox.due.services.add(id)
+  // The list has the terms, which also change while the names stay.
+  if (exported.list !== before?.list) outbox.due.list = true
 }
 
 /** Compares everything exported with what was sent. */
@@ -103,6 +107,7 @@ function findDue(outbox: Outbox): void {
   if (!exported) return
   const sent = outbox.sent[typeUrls.service]
   due.list = true
+  due.sweep = true
   due.retracted.clear()
   for (const id of sent.keys()) {
     if (exported.services.has(id)) continue
@@ -171,7 +176,10 @@ export function flush(outbox: Outbox): { messages: ReplicationMessage[]; listSen
     handOver(outbox, value.length + 2 * url.length + id.length)
     messages.push(upsert(url, id, formatNonce(outbox.nonce), value))
     recordHash(outbox.resourceDigest, url, id, value)
-    if (url === typeUrls.list) applyList(outbox.resourceDigest, keptBy(exported!.names))
+    if (url === typeUrls.list && outbox.due.sweep) {
+      applyList(outbox.resourceDigest, keptBy(exported!.names))
+      outbox.due.sweep = false
+    }
     return true
   }
   let listSent = false

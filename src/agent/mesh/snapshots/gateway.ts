@@ -20,6 +20,7 @@ import { meshGatewayId } from '../../../mesh/names/spiffe.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
 import { sharesSubsets } from '../../state/catalog/entries/subset-peers.ts'
 import { distinctNames, nameOwner, unreachableBy } from '../../state/catalog/name-owner.ts'
+import { routingDefaults } from '../../state/catalog/tables/routing-defaults.ts'
 import { addChain } from './chains.ts'
 import { allDown, isSoleInstance, lanEndpoints, wanEndpoints } from '../../state/catalog/endpoints.ts'
 import { exportableNames, gatewayExports, hasLiveConsumer, isLive, readExportsTo, addCalledName } from './exports.ts'
@@ -52,8 +53,7 @@ export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder,
     builder.part(part => part.read(tables.peerings()).length > 0) ||
     builder.part(part => carriesStreamsOfOthers(part, context))
   const unreachable = unreachableServices(builder, context)
-  const self = {
-    ...gatewaySelf(instance, builder, context),
+  const facts = {
     ...(unreachable.length > 0 && { unreachable }),
     ...(dialsOthers && hasLocalMode(builder, context) && { passesToPeers: true }),
   }
@@ -65,7 +65,11 @@ export function addGateway(instance: CheckServiceNode, builder: SnapshotBuilder,
     (peer, group) => addPeer(peer, routes, group, context),
     (livePeers, part) => {
       const consumerExports = gatewayExports(livePeers, part, context)
-      part.add('self', instance.service.id, { ...self, ...(consumerExports && { consumerExports }) })
+      part.add('self', instance.service.id, {
+        ...gatewaySelf(instance, part, context),
+        ...facts,
+        ...(consumerExports && { consumerExports }),
+      })
     },
   )
 }
@@ -135,7 +139,7 @@ function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, conte
 /** True if a proxy of this partition may dial a service of a peer or another partition through the gateways here: the mode `local` is set somewhere. */
 function hasLocalMode(builder: SnapshotBuilder, { tables }: SnapshotContext): boolean {
   const isLocal = (each: { meshGateway: { mode?: string } } | undefined) => each?.meshGateway.mode === 'local'
-  if (isLocal(builder.read(tables.configEntry('proxy-defaults', 'global')))) return true
+  if (isLocal(builder.read(routingDefaults(tables)))) return true
   const dials = ({ meshGateway, upstreamConfig }: ServiceDefaults) =>
     [{ meshGateway }, upstreamConfig?.defaults, ...(upstreamConfig?.overrides ?? [])].some(isLocal)
   if (builder.part(part => part.read(tables.configEntries('service-defaults')).some(dials))) return true

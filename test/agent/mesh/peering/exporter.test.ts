@@ -2,7 +2,7 @@
 import { setImmediate } from 'node:timers/promises'
 import t, { type Test } from 'tap'
 import { Exporter } from '../../../../src/agent/mesh/peering/exporter.ts'
-import type { ExportedResource } from '../../../../src/agent/mesh/peering/outbox.ts'
+import type { ExportedResource, ExportedResources } from '../../../../src/agent/mesh/peering/outbox.ts'
 import { fromWire } from '../../../../src/agent/mesh/peering/instance-codec.ts'
 import { selectsInstancesMeta } from '../../../../src/mesh/catalog/keyed-instances.ts'
 import { stoppedCheckName } from '../../../../src/mesh/catalog/single-host.ts'
@@ -11,6 +11,8 @@ import { ExportedService, ExportedServiceList } from '../../../../src/wire/gen/p
 import { keyedInstancesOf } from '../../../../src/wire/peering/peer-instances.ts'
 import { recordedMessages } from '../../../wire/peering/recordings.ts'
 import { entryOf } from '../../../support/chain-entries.ts'
+import { runSeed } from '../../../support/seeded.ts'
+import { MeshError } from '../../../../src/lib/errors.ts'
 import { Cluster } from './cluster.ts'
 import { Dice } from './simulation/dice.ts'
 
@@ -239,6 +241,84 @@ void t.test('what is brought up to date is what a new exporter reads, and names 
     t.same(Object.fromEntries(told), Object.fromEntries(all), `after ${i + 1} changes`)
   }
   t.ok(amended > 40, `${amended} readings looked at what had changed alone`)
+})
+
+void t.test(`the terms and addresses that are brought up to date are those of a new exporter (seed ${runSeed})`, async t => {
+  const { cluster, fresh } = await scene(t)
+  const withTerms = () => Object.assign(fresh(), { isMarked: true, extensions: { terms: true, instances: true, revocations: true } })
+  const exporter = withTerms()
+  let { exported, topics } = exporter.read()
+  let waitedOn = topics
+  let amendedLists = 0
+  const subscription = cluster.tables.subscribe(
+    () => (waitedOn = topics),
+    changed => {
+      const { list } = exported
+      ;({ exported, topics } = exporter.read({ changed, waitedOn, exported }))
+      if (exported.changed && exported.list !== list) amendedLists += 1
+    },
+  )
+  t.teardown(() => subscription.close())
+  const contentOf = ({ list, addresses, services }: ExportedResources) => ({
+    list: Buffer.from(list.value).toString(),
+    addresses: hex(addresses),
+    services: Object.fromEntries(Array.from(services, ([id, each]) => [id, hex(each)])),
+  })
+  await cluster.register('a', 'gateway', 'gateway', 'passing', { kind: 'mesh-gateway' })
+  await cluster.register('a', 'api', 'api', 'passing', { connect: { native: true } })
+  await cluster.export({ web: ['shape'], api: ['shape'], db: ['shape'] })
+  const dice = new Dice(runSeed)
+  for (let i = 0; i < 200; i += 1) {
+    await changeAccess(cluster, dice).catch((error: unknown) => {
+      if (!(error instanceof MeshError)) throw error
+    })
+    // A digest reads everything, and may do so before a change has been reported.
+    if (dice.chance(0.2)) ({ exported, topics } = exporter.read())
+    await setImmediate()
+    await setImmediate()
+    t.strictSame(contentOf(exported), contentOf(withTerms().read().exported), `after ${i + 1} changes`)
+  }
+  t.ok(amendedLists > 5, `${amendedLists} lists changed without a whole new reading`)
+})
+
+/** One random write, which may change the terms. It may be refused. */
+async function changeAccess(cluster: Cluster, dice: Dice): Promise<unknown> {
+  const service = () => dice.pick(['web', 'api', 'API', 'db'])
+  const write = (entry: object) => cluster.configEntries.write(entryOf(entry))
+  const intentions = () => {
+    const origin = dice.pick([{ Peer: 'shape' }, { Peer: 'shape' }, { Peer: 'other' }, { SamenessGroup: 'all' }])
+    const sources = ['job', '*'].map(Name => Object.assign({ Name, Action: dice.pick(['allow', 'allow', 'deny']) }, origin))
+    return write({ Kind: 'service-intentions', Name: dice.chance(0.2) ? '*' : service(), Sources: sources.slice(0, dice.whole(1, 2)) })
+  }
+  const config = { protocol: dice.pick(['tcp', 'tcp', 'http']), isthmus_reverse_sessions: dice.chance(0.5) }
+  return dice.pick<() => Promise<unknown>>([
+    ...Array.from({ length: 5 }, () => intentions),
+    () =>
+      cluster.configEntries.delete(
+        dice.pick(['service-intentions', 'service-resolver', 'proxy-defaults']),
+        dice.pick([service(), 'global']),
+      ),
+    () => write({ Kind: 'service-resolver', Name: service(), Redirect: { Service: service() } }),
+    () => write({ Kind: 'service-defaults', Name: dice.pick(['web', 'db']), Protocol: dice.pick(['tcp', 'http']) }),
+    () => write({ Kind: 'proxy-defaults', Name: 'global', Config: config }),
+    () => write({ Kind: 'sameness-group', Name: 'all', Members: [{ Peer: dice.pick(['shape', 'other']) }] }),
+    () => write({ Kind: 'mesh', HideTermsFromPeers: dice.chance(0.1) }),
+    () => cluster.export({ web: ['shape'], api: ['shape'], [dice.pick(['db', 'db', 'ghost', '*'])]: ['shape'] }),
+  ])()
+}
+
+void t.test('a change of proxy-defaults that concerns no route reads no service again, not even for the next digest', async t => {
+  const { cluster, read } = await scene(t)
+  const write = (Config: object) => cluster.configEntries.write(entryOf({ Kind: 'proxy-defaults', Name: 'global', Config }))
+  await cluster.export({ web: ['shape'] })
+  read()
+  const reads = t.capture(cluster.tables, 'instances', cluster.tables.instances.bind(cluster.tables))
+  await write({ local_connect_timeout_ms: 100 })
+  read()
+  t.equal(reads.calls.length, 0, 'after another setting')
+  await write({ protocol: 'http' })
+  read()
+  t.equal(reads.calls.length, 1, 'after a new protocol')
 })
 
 function hex(offered: ExportedResource | undefined): string {

@@ -13,7 +13,7 @@ import { callerOf } from '../../../../src/agent/mesh/sharing/share-request.ts'
 import { shareRows } from '../../../../src/agent/mesh/sharing/share-rows.ts'
 import { sharingView } from '../../../../src/agent/mesh/sharing/sharing-view.ts'
 import { MeshError } from '../../../../src/lib/errors.ts'
-import { termsFor } from '../../../../src/mesh/access/offered-terms.ts'
+import { OfferedTerms } from '../../../../src/mesh/access/offered-terms.ts'
 import { accessOf } from '../../../../src/mesh/access/open-access.ts'
 import { share } from '../../../../src/mesh/access/share.ts'
 import { expire } from '../../../../src/mesh/access/unshare.ts'
@@ -23,7 +23,7 @@ import { configEntryKinds, type ConfigEntry } from '../../../../src/mesh/config/
 import { Peering } from '../../../../src/mesh/peering/peering.ts'
 import { asWritten } from '../../../../src/mesh/sharing/group-expansion.ts'
 import { permissionsOf } from '../../../../src/mesh/sharing/shares.ts'
-import { rememberTerms } from '../../../../src/mesh/sharing/terms.ts'
+import { rememberTerms, Terms } from '../../../../src/mesh/sharing/terms.ts'
 import { configEntryName } from '../../../../src/mesh/validation/config-entry-check.ts'
 import { isDeep } from '../../../support/deep.ts'
 import { runSeed, seeded } from '../../../support/seeded.ts'
@@ -209,7 +209,8 @@ async function checkImportList(decided: Decisions[]) {
   const exported = services
     .filter(name => isExported(name, 'east'))
     .map(name => ({ name, protocol: 'http', chain: access.entries.chain!(name) }))
-  const sent = termsFor('east', exported, tables.configEntries('service-intentions').value, undefined)
+  const intentions = { all: tables.configEntries('service-intentions').value, get: access.entries.intentions }
+  const sent = Terms.parse(JSON.parse(new OfferedTerms('east').json(exported, intentions, undefined)))
   const terms = rememberTerms(tables.peering('west').value?.terms, sent, nowMs)
   await world.put(keys.peering('west'), { ...Peering.parse({ id: 'west', name: 'west', state: 'ACTIVE' }), terms })
   const rows = importRows(tables).filter(each => each.Peer === 'west')

@@ -91,6 +91,12 @@ for (const proxyId of ['web-sidecar-proxy', 'gw']) {
       name => world.entry({ kind: 'service-resolver', name, redirect: { service: any('web', ...services) } }),
       name => world.delete(keys.configEntry('service-resolver', name)),
       name => world.entry({ kind: 'service-intentions', name: any('web', '*'), sources: [{ name, action: any('allow', 'deny') }] }),
+      name =>
+        world.entry({
+          kind: 'proxy-defaults',
+          config: { protocol: any('tcp', 'tcp', 'http'), envoy_prometheus_bind_addr: `${name}:9102` },
+          meshGateway: { mode: any('local', 'local', 'none') },
+        }),
       name => world.exports([{ name: any(name, '*'), peers: ['east'] }]),
       name => world.importedProxies('east', name, [{ wan: '198.51.100.1', status: any('passing', 'critical') }]),
       name => world.importedInstances('east', name, [any('passing', 'critical')]),

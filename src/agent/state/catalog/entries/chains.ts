@@ -3,6 +3,7 @@
  * depends on. Also checks whether all affected chains stay valid when an entry is written or deleted.
  */
 import { filterInSlices } from '../../../../lib/time/slices.ts'
+import { isSameJson } from '../../../../lib/collections/same-json.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
 import { membersOnlyIn } from '../../../../mesh/config/sameness-group.ts'
@@ -18,6 +19,7 @@ import {
 import { type ChainTarget, type DiscoveryChain, targetId } from '../../../../mesh/routing/discovery-chain.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { readTogether } from '../tables/read-set.ts'
+import { routingDefaults } from '../tables/routing-defaults.ts'
 import type { Tables } from '../tables/tables.ts'
 import type { Reading } from '../tables/topics.ts'
 import { isOwnTarget } from '../../../../mesh/routing/exported.ts'
@@ -45,7 +47,7 @@ class TableEntries implements ChainEntries {
   splitter = (service: string) => this.#get('service-splitter', service)
   resolver = (service: string) => this.#get('service-resolver', service)
   serviceDefaults = (service: string) => this.#get('service-defaults', service)
-  proxyDefaults = () => this.#get('proxy-defaults', 'global')
+  proxyDefaults = () => this.#read(routingDefaults(this.#tables))
   samenessGroup = (name: string) => this.#get('sameness-group', name)
   defaultGroup = () => {
     const group = this.#read(this.#tables.defaultGroup())
@@ -148,7 +150,7 @@ export function demandValidChains(before: EntryTables, after: EntryTables, datac
   const entries = new TableEntries(after)
   const stored = new TableEntries(before)
   const changed = `${change.kind}/${change.name}`
-  for (const service of concerned(after, change, exported)) {
+  for (const service of concerned(before, after, change)) {
     const request = { service, datacenter }
     const compiled = measureChain(request, entries)
     if (!compiled.ok) throw new MeshError('invalid', compiled.problem, { reason: compiled.reason })
@@ -208,13 +210,20 @@ function exportedNames(tables: EntryTables): Set<string> {
 }
 
 /** Returns the names of the services whose chains the change may affect. */
-function concerned(tables: ListTables, { kind, name }: Change, exported: ReadonlySet<string>): Iterable<string> {
-  if (kind === 'exported-services') return exported
+function concerned(before: EntryTables, tables: EntryTables, { kind, name }: Change): Iterable<string> {
+  if (kind === 'exported-services') {
+    // Only a name with routing entries can have an invalid chain, or one that leaves the partition.
+    const added = exportedNames(tables).difference(exportedNames(before))
+    return [...added].filter(service => chainKinds.some(each => tables.configEntry(each, service).value))
+  }
   if (kind === 'sameness-group') {
     const resolvers = tables.configEntries('service-resolver').value.filter(each => groupsNamedBy(each).includes(nameKey(name)))
     return new Set(resolvers.flatMap(each => namesLeadingTo(tables, each.name).value))
   }
-  if (kind === 'proxy-defaults') return new Set(chainKinds.flatMap(each => tables.configEntries(each).value.map(entry => entry.name)))
+  if (kind === 'proxy-defaults') {
+    if (isSameJson(routingDefaults(before).value, routingDefaults(tables).value)) return []
+    return new Set(chainKinds.flatMap(each => tables.configEntries(each).value.map(entry => entry.name)))
+  }
   return namesLeadingTo(tables, name).value
 }
 

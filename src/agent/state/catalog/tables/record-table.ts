@@ -14,6 +14,8 @@ export class RecordTable<T> {
   readonly #records = new Map<string, T>()
   /** Cached list of each group, dropped when one of its records changes. */
   readonly #lists = new Map<string, T[]>()
+  /** The sorted keys of each listed group, dropped when a key is added or deleted. */
+  readonly #keys = new Map<string, string[]>()
 
   /** `className` is also the topic of the whole list. A grouped table has another topic for each first part of its keys. */
   constructor(topics: Topics, className: string, options: { grouped?: boolean } = {}) {
@@ -25,6 +27,7 @@ export class RecordTable<T> {
   clear(): void {
     this.#records.clear()
     this.#lists.clear()
+    this.#keys.clear()
   }
 
   apply(change: Change): void {
@@ -34,6 +37,7 @@ export class RecordTable<T> {
     if (this.#grouped) {
       this.#topics.touch(`${this.#className}/${change.path[0]!}`)
       this.#lists.delete(change.path[0]!)
+      if (change.value === undefined || !this.#records.has(key)) this.#keys.delete(change.path[0]!)
     }
     if (change.value === undefined) {
       this.#records.delete(key)
@@ -67,15 +71,15 @@ export class RecordTable<T> {
 
   /** The list of a group is the same array until the group changes. Do not modify it. */
   list(group?: string): Reading<T[]> {
-    if (group === undefined) return this.#topics.read(this.#sorted(''), this.#className)
-    let list = this.#lists.get(group)
-    if (!list) this.#lists.set(group, (list = this.#sorted(`${group}/`)))
+    const recordsOf = (keys: string[]) => keys.map(key => this.#records.get(key)!)
+    if (group === undefined) return this.#topics.read(recordsOf(this.#sortedKeys('')), this.#className)
+    const keysOfGroup = () => this.#keys.getOrInsertComputed(group, () => this.#sortedKeys(`${group}/`))
+    const list = this.#lists.getOrInsertComputed(group, () => recordsOf(keysOfGroup()))
     return this.#topics.read(list, `${this.#className}/${group}`)
   }
 
-  #sorted(start: string): T[] {
-    const keys = [...this.#records.keys()].filter(key => key.startsWith(start)).sort(compareText)
-    return keys.map(key => this.#records.get(key)!)
+  #sortedKeys(start: string): string[] {
+    return [...this.#records.keys()].filter(key => key.startsWith(start)).sort(compareText)
   }
 }
 

@@ -36,6 +36,7 @@ import { parseRecord, wasRemembered } from '../../store/large-records.ts'
 import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 import { ExpandedEntries } from './expanded-entries.ts'
 import { defaultGroupTopic, delegatePeerTopics, peerTopic, touchGroupTopics, touchPeerTopics } from './peer-topics.ts'
+import { delegateRoutingDefaults, routingDefaults, touchRoutingDefaults } from './routing-defaults.ts'
 import { RecordTable } from './record-table.ts'
 import { ReservationTable } from './reservation-table.ts'
 import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks, VirtualIp } from '../records.ts'
@@ -164,6 +165,7 @@ export class Tables {
     this.#config = new RecordTable(topics, 'config', { grouped: true })
     this.#entries = new ExpandedEntries(this.#config, partition)
     delegatePeerTopics(topics)
+    delegateRoutingDefaults(topics)
     this.#sessions = new SessionTable(topics)
     this.#queries = new RecordTable(topics, 'query')
     this.#peerings = new RecordTable(topics, 'peering')
@@ -395,7 +397,7 @@ export class Tables {
 
   protocol(service: string): Reading<string> {
     const own = this.configEntry('service-defaults', service)
-    const global = this.configEntry('proxy-defaults', 'global')
+    const global = routingDefaults(this)
     return this.#topics.read(protocolOf(own.value, global.value), ...own.topics, ...global.topics)
   }
 
@@ -715,6 +717,7 @@ export class Tables {
     this.#config.apply({ ...change, value })
     const after = this.#config.get(...change.path).value
     if (change.path[0] === 'sameness-group') touchGroupTopics(this.#topics, [before, after] as SamenessGroup[], this.partitionName)
+    else if (change.path[0] === 'proxy-defaults') touchRoutingDefaults(this.#topics, [before, after] as EntryOf<'proxy-defaults'>[])
     else touchPeerTopics(this.#topics, this.#entries.expand(before), this.#entries.expand(after))
   }
 

@@ -329,7 +329,9 @@ export class Topics {
       if (closed) return
       const next = topics()
       if (next === current) return
-      this.#remove(current, waiter)
+      const kept = new Set(next)
+      const dropped = current.filter(topic => !kept.has(topic))
+      this.#remove(dropped, waiter)
       current = next
       this.#add(current, waiter)
     }

@@ -18,6 +18,8 @@ export interface Actor {
   claimedUser?: string | undefined
   /** The file of `isthmus apply` that the client claims to apply. */
   claimedFile?: string | undefined
+  /** The file that lists each share, if the request opens the shares of several files. */
+  claimedShares?: readonly ClaimedShare[]
   /** The value of `for` that this file lists for the share. */
   claimedLifetime?: string | undefined
   /** The client's address. Absent for work that no client has requested. */
@@ -31,6 +33,12 @@ export interface Actor {
   undoneBy?: string | undefined
   /** If set, it gets a note for each revoked call that this actor's writes would have opened. */
   keptClosed?: AdviceText[]
+}
+
+export interface ClaimedShare {
+  service: string
+  caller: { name: string; peer: string }
+  file: string
 }
 
 /** A record before and after a change, including its secrets. A side is undefined if the record does not exist or counts as deleted. */

@@ -33,6 +33,19 @@ export function withChangedPeers<Before, After>(before: Before, after: After): [
 }
 
 /**
+ * Returns two `exported-services` entries without the equal rows at their start and end, and other values as they are. A service may also
+ * be exported by one of the omitted rows, so the result shows what was edited, but not which exports exist.
+ */
+export function withChangedRows<Before, After>(before: Before, after: After): [Before, After] {
+  if (!isExports(before) || !isExports(after)) return [before, after]
+  const [old, next] = withoutCommonEnds(before.services, after.services)
+  return [
+    { ...before, services: old },
+    { ...after, services: next },
+  ]
+}
+
+/**
  * The last comparison of each list with a later version. Validation, the audit log, the tables and the report of one write all ask for the
  * same comparison. `after` is a copy, because the list itself may become a key, and each version would then keep the next one in memory.
  */

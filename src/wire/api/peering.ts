@@ -14,7 +14,7 @@ import type { ImportRow } from '../sharing/imports.ts'
 import type { ImportRequest, ImportResult, UnimportRequest } from '../sharing/import-requests.ts'
 import type { AppRequest, AppRemoval, PortRequest, PortResult, PortRemoval } from '../sharing/apps.ts'
 import type { GuestList, GuestInstructions, GuestResult, SettingsConfirmation, ConvertRequest, ConvertResult } from '../sharing/guests.ts'
-import type { ApplyRequest, ApplyResult, HistoryReport, ImportEdit, DenialRemoval } from '../sharing/apply.ts'
+import type { ApplyRequest, ApplyResult, HistoryReport, ImportEdit, DenialRemoval, ShareBatch } from '../sharing/apply.ts'
 import type { DrainCalls, DrainedService, DrainJson, DrainRequest } from '../peering/drains.ts'
 import type { RecordJson, EmptyJson } from './json.ts'
 
@@ -88,5 +88,6 @@ export interface PeeringApi {
   'GET /v1/internal/isthmus/applied/history': { response: number }
   'PUT /v1/internal/isthmus/applied/history': { request: z.input<typeof HistoryReport>; response: boolean }
   'PUT /v1/internal/isthmus/applied/import': { request: ImportEdit; response: ShareResult }
+  'PUT /v1/internal/isthmus/applied/shares': { request: z.input<typeof ShareBatch>; response: { index: number; result: ShareResult } }
   'DELETE /v1/internal/isthmus/applied/denial': { request: z.input<typeof DenialRemoval>; response: ShareResult }
 }

@@ -1,14 +1,16 @@
 /** The requests of `isthmus apply`. The command parses the files, so that they are read with its user's permissions. */
 import * as z from 'zod'
 import { visible } from '../../lib/text/escaped-text.ts'
-import { ImportTerms, RequestTerms, appliedPath } from '../../mesh/apply/applied-files.ts'
+import { AppliedEntry, ImportTerms, RequestTerms, appliedPath } from '../../mesh/apply/applied-files.ts'
 import { ReportedEvent } from '../../mesh/apply/history.ts'
+import { maxShareNames } from './shares.ts'
 
 export const applyPath = '/v1/internal/isthmus/apply'
 export const openItemsPath = `${appliedPath}/open` as const
 export const importEditPath = `${appliedPath}/import` as const
 export const historyPath = `${appliedPath}/history` as const
 export const denialPath = `${appliedPath}/denial` as const
+export const shareBatchPath = `${appliedPath}/shares` as const
 
 const names = z.array(z.string())
 const optionalText = z.string().optional()
@@ -95,6 +97,15 @@ export type ImportEdit = z.infer<typeof ImportEdit>
 
 /** The body of a PUT to `historyPath`. */
 export const HistoryReport = z.object({ events: z.array(ReportedEvent) })
+
+/** The body of a PUT to `shareBatchPath`, which stores the record of a host and opens shares in one transaction. */
+export const ShareBatch = z.object({
+  record: AppliedEntry,
+  /** The body of a PUT to `sharesPath`. */
+  request: z.record(z.string(), z.unknown()),
+  /** The file that lists each share of the request, for the audit log. */
+  files: z.array(z.object({ service: z.string(), caller: z.string(), file: z.string() })).max(maxShareNames),
+})
 
 /** The body of a DELETE at `denialPath`. */
 export const DenialRemoval = z.object({ service: z.string(), caller: target, dryRun: z.boolean().optional() })

@@ -11,7 +11,10 @@ import { type ShareState } from '../../mesh/sharing/share-state.ts'
 
 export const sharesPath = '/v1/isthmus/shares'
 
-const names = z.array(z.string().min(1).max(256)).max(50).default([])
+/** The most services, and the most callers, of one request. */
+export const maxShareNames = 50
+
+const names = z.array(z.string().min(1).max(256)).max(maxShareNames).default([])
 
 /** The result of a dry run. With it, status 409 refuses a PUT unless it makes exactly these changes, and a DELETE if it makes others. */
 export const Previewed = z.object({

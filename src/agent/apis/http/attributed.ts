@@ -45,7 +45,7 @@ export function handleAttributed<Parts extends CommonParts>(
   // A login uses its own credential instead of a token, and its handler records that credential.
   const token = route.scope === 'login' ? undefined : tokenOf(call)
   const isServiceOwner = token?.authorizer.allows('mesh', 'write') === false
-  const claimedFile = visible(unescape(call.header(claimedFileHeader) ?? '').slice(-256)) || undefined
+  const claimedFile = claimedFileText(unescape(call.header(claimedFileHeader) ?? '')) || undefined
   const claimedLifetime = unescape(call.header(claimedLifetimeHeader) ?? '').slice(0, 64) || undefined
   const origin = { claimedUser: claimedUserOf(call), claimedFile, claimedLifetime, from: from(), request }
   const keptClosed: AdviceText[] = []
@@ -54,6 +54,11 @@ export function handleAttributed<Parts extends CommonParts>(
     const report = isAtServer(call) && (await reportAccess(call))
     return report ? { ...reply, headers: { ...reply.headers, ...accessHeaders(report) } } : reply
   })
+}
+
+/** Limits a client's claim of a file, and escapes its control characters. */
+export function claimedFileText(path: string): string {
+  return visible(path.slice(-256))
 }
 
 /** Replaces spaces and punctuation, so that the claim cannot pass for another part of a printed record. */

@@ -19,6 +19,7 @@ import {
 } from '../../../mesh/sharing/shares.ts'
 import type { ShareRequest } from '../../../wire/sharing/shares.ts'
 import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/config-entries.ts'
+import type { Alongside } from '../../state/catalog/pending-changes.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { refineActor } from '../../lib/actor.ts'
 import { commitAppShare } from './apps.ts'
@@ -30,6 +31,8 @@ import { type Shared, demandHttp, demandReachableByGuests, readShareRequest } fr
 export interface Share extends Omit<ShareRequest, 'resume'> {
   /** The request then names one service, whose app gets this address in the same transaction. */
   hosted?: { node: string; app: App } | undefined
+  /** Further writes for the same transaction. Not for `hosted`. */
+  alongside?: Alongside
 }
 
 export interface ShareOutcome extends Shared {
@@ -44,7 +47,7 @@ export interface ShareOutcome extends Shared {
 
 /** `permit` throws unless the client may write the entries. */
 export async function shareServices(
-  { dryRun, hosted, previewed, ...request }: Share,
+  { dryRun, hosted, alongside, previewed, ...request }: Share,
   { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
   permit: (entries: ShareEntry[]) => ShareEntry[],
 ): Promise<ShareOutcome> {
@@ -75,7 +78,10 @@ export async function shareServices(
         { tables, configEntries },
         review,
       )
-    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun, { review: reviewChanges }))
+    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun, {
+        review: reviewChanges,
+        alongside: alongside && (() => alongside),
+      }))
   return { ...shared, expiresAt, changes, differences: diffOf(changes), replacesTerms: changes.some(replacesTerms), notes }
 }
 

@@ -17,6 +17,11 @@ export interface OpenRecord {
   /** The records of the other hosts, removed ones included, from a moment at which none of them was applying its files. */
   others: AppliedEntry[]
   save(): Promise<void>
+  /**
+   * Saves the record with an edit, by a request that stores it in the transaction of another change. `applied` gets the edit only if that
+   * succeeds. If the request fails although it was stored, every later write fails, so the run cannot save a record without the edit.
+   */
+  saveWith<T>(edit: (applied: Applied) => void, send: (entry: AppliedEntry) => Promise<{ index: number; result: T }>): Promise<T>
   /** Saves only if the lease needs that. */
   renew(): Promise<void>
 }
@@ -48,6 +53,16 @@ export async function withRecord<T>(
     applied: Applied.parse({}),
     others: [],
     save: () => write(),
+    saveWith: (edit, send) =>
+      writes.run(node, async () => {
+        const [applied, sentAtMs] = [{ ...structuredClone(record.applied), leaseEndMs: Date.now() + leaseMs }, performance.now()]
+        edit(applied)
+        const reply = await send({ node, applied, index })
+        edit(record.applied)
+        index = reply.index
+        writtenAtMs = sentAtMs
+        return reply.result
+      }),
     renew: async () => (performance.now() - writtenAtMs >= heartbeatMs ? write() : undefined),
   }
   const silentPolls = new Map<string, number>()

@@ -53,9 +53,7 @@ export function applyFiles(api: OwnApi, listing: Listing | undefined, options: A
     }
     // The record must know the state of an item before its withdrawal closes it.
     if (steps.length > 0) await record.save()
-    for (const step of steps)
-      if (signal.aborted) unfinishedFiles.add(step.file)
-      else await execution.run(step)
+    await execution.run(steps, signal)
     const interrupted =
       signal.aborted && !isFollowed && unfinishedFiles.size > 0 ? [`The last run for ${listing.path} was interrupted.`] : []
     const [Failures, Waiting] = [

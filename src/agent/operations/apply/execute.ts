@@ -5,11 +5,13 @@ import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { type Applied, partsOfShareKey, shareKey } from '../../../mesh/apply/applied-files.ts'
 import { recordedCallers } from '../../../mesh/apply/open-items.ts'
 import { diffLine } from '../../../mesh/sharing/differences.ts'
-import { denialPath, importEditPath, openItemsPath } from '../../../wire/sharing/apply.ts'
+import { denialPath, importEditPath, openItemsPath, shareBatchPath } from '../../../wire/sharing/apply.ts'
 import { appsPath, portsPath } from '../../../wire/sharing/apps.ts'
 import { type ShareResult, sharesPath } from '../../../wire/sharing/shares.ts'
 import type { Method, RequestOf } from '../../../wire/api/api.ts'
+import type { Claims } from '../../../wire/views/audit.ts'
 import type { OpenRecord } from './applied-record.ts'
+import { type ShareStep, batchesOf } from './batches.ts'
 import type { ImportItem } from './listed-items.ts'
 import type { OwnApi } from './own-api.ts'
 import { type ShareAction, type Step, recordIntent, recordSuccess } from './steps.ts'
@@ -42,17 +44,24 @@ export class Execution {
     this.#isDryRun = isDryRun
   }
 
-  /** Collects a failure instead of throwing it. */
-  async run(step: Step): Promise<void> {
-    try {
-      if (step.needs.every(each => this.#done.has(each))) await this.#perform(step)
-    } catch (error) {
-      const url = step.kind === 'share' && !step.isOpen ? step.app?.fields.URL : undefined
-      if (url && error instanceof MeshError && error.reason === 'dns')
-        this.waiting.push(`${step.subject} is not shared yet, because ${parseAppUrl(url).host} has no address.`)
-      else this.failures.push(`${step.subject} is not applied: ${messageOf(error)}`)
+  /** Collects the failures instead of throwing them. Steps that `signal` prevents count as unfinished. */
+  async run(steps: readonly Step[], signal: AbortSignal): Promise<void> {
+    for (const batch of this.#isDryRun ? steps.map((step): [Step] => [step]) : batchesOf(steps)) {
+      if (batch.length > 1 && !signal.aborted && this.#mayRun(batch[0]) && (await this.#openTogether(batch as ShareStep[]))) continue
+      for (const step of batch) if (!signal.aborted && this.#mayRun(step)) await this.#perform(step).catch(error => this.#fail(step, error))
     }
-    if (!this.#done.has(step)) this.unfinishedFiles.add(step.file)
+    for (const step of steps) if (!this.#done.has(step)) this.unfinishedFiles.add(step.file)
+  }
+
+  #mayRun({ needs }: Step): boolean {
+    return needs.every(each => this.#done.has(each))
+  }
+
+  #fail(step: Step, error: unknown): void {
+    const url = step.kind === 'share' && !step.isOpen ? step.app?.fields.URL : undefined
+    if (url && error instanceof MeshError && error.reason === 'dns')
+      this.waiting.push(`${step.subject} is not shared yet, because ${parseAppUrl(url).host} has no address.`)
+    else this.failures.push(`${step.subject} is not applied: ${messageOf(error)}`)
   }
 
   async #perform(step: Step): Promise<void> {
@@ -64,6 +73,33 @@ export class Execution {
     recordSuccess(applied, step)
     if (result?.ReplacesTerms) demandEnforced(result)
     this.#done.add(step)
+  }
+
+  /**
+   * Opens and records the shares in one transaction, so that a crash leaves none of them looking revoked. Returns false if the request has
+   * failed. One share can cause that, so the caller must then run the steps one by one.
+   */
+  async #openTogether(steps: readonly ShareStep[]): Promise<boolean> {
+    const items = steps.map(each => each.item)
+    const [Services, Callers] = [[...new Set(items.map(each => each.app))], [...new Set(items.map(each => each.caller))]]
+    const request = { ...shareFields(steps[0]!, Date.now()), Services, Callers }
+    const files = items.map(({ app: service, caller, file }) => ({ service, caller, file }))
+    const result = await this.#record
+      .saveWith(
+        applied => steps.forEach(step => recordSuccess(applied, step)),
+        record => this.#api('PUT', shareBatchPath, { record, request, files }, claimsOf(steps[0]!)),
+      )
+      .catch(() => undefined)
+    if (!result) return false
+    this.#collect(result)
+    for (const step of steps)
+      try {
+        if (result.ReplacesTerms) demandEnforced(result)
+        this.#done.add(step)
+      } catch (error) {
+        this.#fail(step, error)
+      }
+    return true
   }
 
   /** Saves what the step will open, and removes that from the record again if it has certainly stayed closed. */
@@ -95,23 +131,29 @@ export class Execution {
   async #call(step: Step): Promise<ShareResult | undefined> {
     if (step.kind === 'remove-app' && (!step.isRegistered || this.#isDryRun)) return undefined
     const [method, path, body] = requestOf(step, this.#isDryRun, Date.now() + this.clockOffsetMs)
-    const claims = { claimedFile: step.file, claimedLifetime: step.kind === 'share' ? step.item.ttl : undefined }
-    const result = await this.#api(method, path, { ...body, dryRun: this.#isDryRun }, claims).catch((error: unknown) => {
+    const result = await this.#api(method, path, { ...body, dryRun: this.#isDryRun }, claimsOf(step)).catch((error: unknown) => {
       // The agent refuses to remove an app with shares that no file has listed.
       if (step.kind !== 'remove-app') throw error
       this.warnings.add(messageOf(error))
     })
     if (!result) return undefined
-    const { Diff, Changes, Warnings, Access } = result
+    if (step.kind === 'remove-denial') this.diff.delete(this.#denials.get(step.key) ?? '')
+    this.#collect(result)
+    return result
+  }
+
+  #collect({ Diff, Changes, Warnings, Access }: ShareResult): void {
     for (const each of Changes)
       if (each.Kind === 'service-intentions' && each.Action === 'add' && each.IsDenial)
         this.#denials.set(shareKey(each.Name, `${each.Caller}@${each.Peer}`), diffLine(each))
-    if (step.kind === 'remove-denial') this.diff.delete(this.#denials.get(step.key) ?? '')
     for (const line of Diff) this.diff.add(line)
     const doubts = [...(Access?.Unconfirmed ?? []), ...(Access?.Open ?? [])].map(each => `${each.Text} ${each.Advice}`)
     if (Diff.length > 0) for (const text of [...Warnings, ...doubts]) this.warnings.add(text)
-    return result
   }
+}
+
+function claimsOf(step: Step): Claims {
+  return { claimedFile: step.file, claimedLifetime: step.kind === 'share' ? step.item.ttl : undefined }
 }
 
 /** Returns a function that resets an item in these parts of the record to its present state. */
@@ -159,7 +201,7 @@ function requestOf(step: Step, isDryRun: boolean, nowMs: number): Request {
   }
 }
 
-function shareRequest({ item, isOpen, expiry, members }: ShareAction, app: ShareAction['app'], nowMs: number): Request {
+function shareFields({ item, isOpen, expiry, members }: ShareAction, nowMs: number) {
   const { paths, methods, limits } = item.terms
   const Limits = {
     RequestsPerSecond: limits.requestsPerSecond ?? 0,
@@ -168,7 +210,12 @@ function shareRequest({ item, isOpen, expiry, members }: ShareAction, app: Share
   }
   const TTL = typeof expiry === 'string' ? item.ttl : `${Math.max(1000, Date.parse(expiry.at) - nowMs)}ms`
   const mode = expiry === 'as stored' ? { ReplaceRequests: true } : { Replace: true, TTL }
-  const share = { Callers: [item.caller], Paths: paths, Methods: methods, Limits, Members: members, MustBeActive: isOpen, ...mode }
+  return { Paths: paths, Methods: methods, Limits, Members: members, MustBeActive: isOpen, ...mode }
+}
+
+function shareRequest(action: ShareAction, app: ShareAction['app'], nowMs: number): Request {
+  const { item } = action
+  const share = { Callers: [item.caller], ...shareFields(action, nowMs) }
   if (app?.fields.URL) return ['PUT', appsPath, { ...share, ...app.fields, Name: item.app, MayBeDown: true }]
   return ['PUT', sharesPath, { ...share, Services: [item.app], HostHeader: app?.fields.HostHeader, ForwardCerts: app?.fields.ForwardCerts }]
 }

@@ -9,7 +9,7 @@ import type { Logger } from '../../../lib/log.ts'
 import { RecentMap } from '../../../lib/collections/recent-map.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
-import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
+import { withChangedPeers, withChangedRows } from '../../../mesh/config/changed-peers.ts'
 import { changedParts, type AuditActor, type AuditRecord } from '../../../wire/views/audit.ts'
 import { keys } from '../catalog/keys.ts'
 import { parseRecord } from '../store/large-records.ts'
@@ -19,6 +19,7 @@ import type { StoreLayer } from '../store/store-layer.ts'
 import { storeLimits, type Compare, type KeyOp, type Op, type Txn, type TxnResult } from '../store/store.ts'
 import { actingAs, currentActor, type Actor, type CommittedChange } from '../../lib/actor.ts'
 import { auditLimits } from '../../lib/audit-limits.ts'
+import { type ChangePart, partsByFile } from './file-parts.ts'
 import { redacted } from './redact.ts'
 import { subjects, type Stored, type Subject } from './subjects.ts'
 
@@ -35,15 +36,7 @@ export interface AuditWriterOptions {
 type Write = (txn: Txn) => Promise<TxnResult>
 type Put = Extract<Op, { op: 'put' }>
 type Values = Pick<AuditRecord, 'Before' | 'After' | 'Omitted'>
-type Change = Pick<AuditRecord, 'Action' | 'Kind' | 'Name'> & {
-  group: string
-  key: string
-  before: unknown
-  after: unknown
-  /** True if `before` and `after` lack unchanged parts already. */
-  isPartial: boolean
-  stored: CommittedChange
-}
+type Change = ChangePart & { group: string; key: string; stored: CommittedChange }
 
 const audited = new RegExp(`^(?:${subjects.map(({ prefix }) => prefix).join('|')})`)
 const isAudited = (op: Op): op is KeyOp => op.op !== 'delete-prefix' && audited.test(keyInPartition(op.key))
@@ -87,7 +80,8 @@ export class AuditWriter {
       const changes = (await Promise.all(ops.map(op => this.#changeOf(op, ops)))).filter(each => each !== undefined)
       // Audit records beyond the transaction's limit are dropped. That happens only when an auth method with over a thousand binding rules
       // is deleted, and the record of the method itself comes first.
-      const records = this.#records(changes.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn, actor)
+      const parts = changes.flatMap(each => partsByFile(each, actor?.claimedShares))
+      const records = this.#records(parts.slice(0, storeLimits.maxOps - txn.ops.length), cause, txn, actor)
       const result = await write({ ...txn, compare: [...compare, ...guards], ops: [...txn.ops, ...records] })
       if (result.ok) actor?.changes?.push(...changes.map(each => each.stored))
       if (result.ok && records[0]) {
@@ -126,7 +120,7 @@ export class AuditWriter {
     const subject = stored && subjects.find(({ prefix, applies }) => own.startsWith(prefix) && (applies?.(stored) ?? true))
     if (!subject) return undefined
     const isLong = old !== undefined && old.value.length > auditLimits.wholeBytes
-    const recorded = isLong ? withChangedPeers(sides[0], sides[1]) : sides
+    const recorded = isLong ? withChangedRows(...withChangedPeers(sides[0], sides[1])) : sides
     const [before, after] = recorded.map(each => (each && !subject.isDeleted?.(each) ? valueOf(subject, each) : undefined))
     if (isSameJson(before, after)) return undefined
     const { kind, group, prefix } = subject
@@ -162,10 +156,19 @@ export class AuditWriter {
     const Time = new Date(clock.nowMs()).toISOString()
     const used = txn.ops.reduce((sum, op) => sum + (op.op === 'put' ? op.value.length : 0), 0)
     const values = valuesWithin(changes, storeLimits.maxTxnBytes - used)
-    return changes.map(({ group, key, Action, Kind, Name }, at) => {
+    return changes.map(({ group, key, Action, Kind, Name, file }, at) => {
       this.#sequence = Math.max(this.#sequence + 1, Math.floor(clock.nowMs()))
       const id = `${sortable(Math.max(store.revision, txn.after ?? 0))}-${sortable(this.#sequence)}-${this.#process}`
-      const record = { Time, Server, ...cause, Action, Kind, Name, ...values[at] }
+      const record = {
+        Time,
+        Server,
+        ...cause,
+        ...(file && { Actor: { ...cause.Actor, ClaimedFile: file } }),
+        Action,
+        Kind,
+        Name,
+        ...values[at],
+      }
       // Changes by peers, timers and services go to separate groups, so that they do not displace the records of operators' changes.
       const by = cause.Actor.From === undefined ? '-automatic' : group === 'config' && actor?.isServiceOwner ? '-of-services' : ''
       const own = keys.audit(`${group}${by}/${id}`)

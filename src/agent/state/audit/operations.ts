@@ -16,6 +16,7 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'PUT /v1/internal/isthmus/port': 'import',
   'PUT /v1/internal/isthmus/port-number': 'import',
   'PUT /v1/internal/isthmus/applied/import': 'import',
+  'PUT /v1/internal/isthmus/applied/shares': 'share',
   'DELETE /v1/internal/isthmus/applied/denial': 'share',
   'DELETE /v1/isthmus/ports': 'unimport',
   'PUT /v1/isthmus/drains': 'drain',

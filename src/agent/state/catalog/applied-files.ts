@@ -6,7 +6,8 @@ import type { ReportedEvent } from '../../../mesh/apply/history.ts'
 import { commit, putRecord } from './commit.ts'
 import { historyWrites } from './history-writes.ts'
 import { keys } from './keys.ts'
-import type { Store } from '../store/store.ts'
+import type { Alongside } from './pending-changes.ts'
+import type { Op, Store } from '../store/store.ts'
 import type { Tables } from './tables/tables.ts'
 
 export class AppliedFiles {
@@ -43,10 +44,29 @@ export class AppliedFiles {
   }
 
   /** Returns the new index. */
-  async write({ node, applied, index }: AppliedEntry): Promise<number> {
-    const key = keys.appliedFile(node)
-    const result = await this.#store.txn({ compare: [{ key, modRevision: index }], ops: [putRecord(key, { node, applied })] })
-    if (!result.ok) throw new MeshError('conflict', 'Another process applies the file. Repeat this command.')
+  async write(entry: AppliedEntry): Promise<number> {
+    const result = await this.#store.txn(writeOf(entry))
+    if (!result.ok) throw conflict()
     return result.revision
   }
+
+  /** Like `write`, in the transaction of another change. `change` must commit what it is given. */
+  async writeWith<T>(entry: AppliedEntry, change: (alongside: Alongside) => Promise<T>): Promise<{ index: number; result: T }> {
+    const alongside = writeOf(entry)
+    const result = await change(alongside)
+    const { key, value } = alongside.ops[0] as Extract<Op, { op: 'put' }>
+    const stored = await this.#store.get(key)
+    // A run whose lease another process has ended meanwhile must not get an index with which it could go on.
+    if (!stored || Buffer.compare(stored.value, value) !== 0) throw conflict()
+    return { index: stored.modRevision, result }
+  }
+}
+
+function writeOf({ node, applied, index }: AppliedEntry): Alongside {
+  const key = keys.appliedFile(node)
+  return { compare: [{ key, modRevision: index }], ops: [putRecord(key, { node, applied })] }
+}
+
+function conflict(): MeshError {
+  return new MeshError('conflict', 'Another process applies the file. Repeat this command.')
 }

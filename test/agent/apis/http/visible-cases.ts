@@ -177,7 +177,7 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/internal/isthmus/applied', needs: ['mesh:read'] },
   { route: '/v1/internal/isthmus/applied/open', needs: ['mesh:read', 'peering:read'] },
   { route: '/v1/internal/isthmus/applied/history', needs: ['mesh:read'] },
-  ...['apply', 'applied', 'applied/history', 'applied/import'].map(name => ({
+  ...['apply', 'applied', 'applied/history', 'applied/import', 'applied/shares'].map(name => ({
     method: 'PUT',
     route: `/v1/internal/isthmus/${name}`,
     body: { listing: 0 },

@@ -133,6 +133,11 @@ export class ModelCluster {
     if (route === 'GET open') return { ...open, nowMs: Date.now() + this.clockOffsetMs }
     if (route === 'PUT applied') return ((this.records[node] = Applied.parse(body['applied'])), 1)
     this.#changes.push(`${route} ${JSON.stringify(body)}`)
+    if (route === 'PUT shares' && body['record']) {
+      this.records[node] = Applied.parse(body['record'].applied)
+      for (const caller of body['request'].Callers) this.share(`api ${caller}`, body['request'], claims)
+      return { index: 1, result: { Diff: [route], Changes: [], Warnings: [] } }
+    }
     const target: string = body['target'] ?? `db@${body['Peer']}`
     const elsewhere = <Item extends { node: string }>(items: Item[] = []) => items.filter(each => each.node !== node)
     if (route === 'PUT apps') open.apps = [...elsewhere(open.apps), { name: 'api', node, url: body['URL'] }]

@@ -11,24 +11,29 @@ import {
   DenialRemoval,
   HistoryReport,
   ImportEdit,
+  ShareBatch,
   applyPath,
   denialPath,
   historyPath,
   importEditPath,
   openItemsPath,
+  shareBatchPath,
 } from '../../../../../wire/sharing/apply.ts'
 import { claimHeaders } from '../../../../../wire/views/audit.ts'
-import type { ShareResult } from '../../../../../wire/sharing/shares.ts'
+import { ShareRequest, type ShareResult } from '../../../../../wire/sharing/shares.ts'
 import { ownApi } from '../../../../operations/apply/own-api.ts'
 import { plainText } from '../../../../../lib/text/advice.ts'
-import { currentActor } from '../../../../lib/actor.ts'
+import { decode } from '../../../../../lib/shape.ts'
+import { currentActor, refineActor } from '../../../../lib/actor.ts'
 import { importServices } from '../../../../mesh/sharing/import.ts'
 import { openItems } from '../../../../mesh/sharing/open-items.ts'
 import { callerOf } from '../../../../mesh/sharing/share-request.ts'
 import { removeDenial } from '../../../../mesh/sharing/share.ts'
 import { unimportServices } from '../../../../mesh/sharing/unimport.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
+import { share } from '../../../../operations/access/shares.ts'
 import { mayReadHistory, sharingParts, viewerOf } from '../../../../operations/access/sharing-source.ts'
+import { claimedFileText } from '../../attributed.ts'
 import { blockedWith } from '../../cluster-step.ts'
 import { badRequest } from '../../errors.ts'
 import { permission, permissions } from '../../needs.ts'
@@ -38,9 +43,11 @@ import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route, type CommonCall, type LocalCall } from '../../route.ts'
 import { readsStatus } from './status.ts'
 
+const foreignBody = 'The body is not one of "isthmus apply". Use that command, of the same release as the agent.'
+
 function bodyOf<Body>({ body }: CommonCall, schema: z.ZodType<Body>): Body {
   const { data } = schema.safeParse(decodeBody(body, z.unknown(), { prefix: 'Request decode failed' }))
-  if (data === undefined) throw badRequest('The body is not one of "isthmus apply". Use that command, of the same release as the agent.')
+  if (data === undefined) throw badRequest(foreignBody)
   return data
 }
 
@@ -76,6 +83,18 @@ async function remember(call: Call) {
   const by = viewerOf(call)
   await call.agent.appliedFiles.remember(bodyOf(call, HistoryReport).events.filter(({ id }) => mayReadHistory(by, id)))
   return json(true)
+}
+
+async function openShares(call: Call) {
+  const { record, request, files } = bodyOf(call, ShareBatch)
+  const decoded = decode(ShareRequest, request)
+  if (!decoded.ok) throw badRequest(foreignBody)
+  refineActor({
+    claimedShares: files.map(({ service, caller, file }) => ({ service, caller: callerOf(caller), file: claimedFileText(file) })),
+  })
+  return json(
+    await call.agent.appliedFiles.writeWith(record, async alongside => (await share(call, { ...decoded.value, alongside })).result),
+  )
 }
 
 async function editImport(call: Call) {
@@ -142,6 +161,12 @@ export const appliedFileRoutes: Route[] = [
     what: 'records the revocations and expiries that `isthmus apply` has found',
     bodyLimit: 4 * 1024 * 1024,
     handler: remember,
+  }),
+  route('PUT', shareBatchPath, {
+    scope: 'partition',
+    ...writing,
+    what: 'opens new shares of `isthmus apply` and records them, in one transaction; also needs intentions:write',
+    handler: openShares,
   }),
   route('PUT', importEditPath, { scope: 'partition', ...writing, what: 'changes one import for `isthmus apply`', handler: editImport }),
   route('DELETE', denialPath, {

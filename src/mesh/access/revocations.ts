@@ -174,8 +174,13 @@ function sharedCalls(versions: Versions, changes: readonly Change[], revocations
   const changesExports = changes.some(({ kind }) => kind === 'exported-services' || kind === 'sameness-group')
   const accesses = versions.map(each => new PartnerAccess(routedEntries(each.get, each)))
   const isRouted = (service: string) => routingKinds.some(kind => after.get(kind, service))
-  const sharedMembers = (entries: Entries, peer: string) =>
-    [...namesExportedTo(entries.get('exported-services', entries.partition), peer)].filter(name => serviceOfMember(entries, name))
+  const sharedMembers = (entries: Entries, peer: string) => {
+    const exported = versions.map(({ get, partition }) => namesExportedTo(get('exported-services', partition), peer))
+    const withResolver = new Set(entries.names('service-resolver').map(nameKey))
+    // A name whose export changes is read even without a resolver, so that the commit fails if it becomes a member meanwhile.
+    const mayBeMember = (name: string) => withResolver.has(name) || exported.some(each => !each.has(name))
+    return [...exported[versions.indexOf(entries)]!].filter(name => mayBeMember(name) && serviceOfMember(entries, name))
+  }
   return peers.flatMap(peer => {
     const marks = marksFor(revocations, peer).filter(each => each.kind === 'share')
     const services = [

@@ -471,7 +471,9 @@ export class ConfigEntries {
           kind === 'service-intentions'
             ? entry.sources.length === 0
             : kind === 'exported-services' && entry.services.length === 0 && !entry.meta
-        return { kind, name, given: entry, entry: isEmpty ? undefined : keepClaims(stored, this.#checked(entry, stored), peers) }
+        // A change of callers leaves the exports as they are, and a copy would have to be validated and indexed again.
+        const next = () => (entry === stored && peers.length === 0 ? entry : keepClaims(stored, this.#checked(entry, stored), peers))
+        return { kind, name, given: entry, entry: isEmpty ? undefined : next() }
       })
       review?.(changesOf(entries.map(change => ({ before: view.entry(change.kind, change.name), change }))))
       return { entries, suspensions }

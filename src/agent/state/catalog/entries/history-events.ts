@@ -5,6 +5,7 @@ import type { ImportedServices } from '../../../../mesh/config/imported-services
 import type { IntentionSource, ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { type HistoryEvent, historyId, memberCaller } from '../../../../mesh/apply/history.ts'
+import { namesByConsumer, type NamesByConsumer } from '../../../../mesh/routing/exported.ts'
 import { membersOf } from '../../../../mesh/sharing/share-members.ts'
 import { deniedIfExpired, grantsAccess } from '../../../../mesh/sharing/shares.ts'
 import type { Actor } from '../../../lib/actor.ts'
@@ -18,6 +19,8 @@ interface Grant {
   caller: string
   expiresAt?: string | undefined
 }
+
+type Exported = NamesByConsumer['peers']
 
 export function historyEvents(changes: readonly EntryChange[], view: ChangeView, cause: Cause = {}): HistoryEvent[] {
   return changes.flatMap(({ kind, name, entry }) => {
@@ -55,14 +58,15 @@ function ofIntentions(
 
 function ofMembers(view: ChangeView, next: ExportedServices | undefined, cause: Cause): HistoryEvent[] {
   const isMember = (name: string) => membersOf(view, view.resolver(name)?.redirect?.service ?? '').includes(name)
-  const grantsOf = (entry: ExportedServices | undefined) =>
-    (entry?.services ?? [])
-      .filter(({ name }) => isMember(name))
-      .flatMap(({ name, consumers }) =>
-        consumers.flatMap(({ peer }) => (peer ? { id: historyId('share', name, peer), caller: memberCaller } : [])),
-      )
-  const [before, after] = withChangedPeers(view.exports, next).map(grantsOf) as [Grant[], Grant[]]
-  return eventsOf({ opened: without(after, before), closed: without(before, after), open: after }, cause)
+  const [before, after] = withChangedPeers(view.exports, next).map(entry => namesByConsumer(entry).peers) as [Exported, Exported]
+  const membersOnlyIn = (exported: Exported, others: Exported) =>
+    [...exported].flatMap(([peer, names]) =>
+      [...names.difference(others.get(peer) ?? new Set())]
+        .filter(isMember)
+        .map(name => ({ id: historyId('share', name, peer), caller: memberCaller })),
+    )
+  // A member has only one caller, so none stays open when its export ends.
+  return eventsOf({ opened: membersOnlyIn(after, before), closed: membersOnlyIn(before, after), open: [] }, cause)
 }
 
 function ofImports(

@@ -3,7 +3,7 @@
  * of ours. Every status must be one that the document names, no failure may be one that nobody foresaw, and the agent must live on.
  */
 import { execFile } from 'node:child_process'
-import { existsSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { pino } from 'pino'
@@ -13,6 +13,7 @@ import { onlyDeep } from '../support/deep.ts'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { ask } from '../support/golden-http.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
+import { withTokens } from '../support/test-tokens.ts'
 
 const run = promisify(execFile)
 const wanted = Number(process.env['ISTHMUS_CASES'] ?? 10_000)
@@ -26,6 +27,9 @@ interface Operation {
 }
 interface Document {
   openapi: string
+  info: { version: string }
+  security: object[]
+  components: { securitySchemes: Record<string, { type: string; scheme?: string; name?: string }> }
   paths: Record<string, Record<string, Operation>>
 }
 
@@ -43,6 +47,25 @@ t.test('every row of the route table is an operation of the document', async t =
   t.match(document.paths['/v1/session/create']?.['put']?.requestBody, {
     content: { 'application/json': { schema: { properties: { LockDelay: { oneOf: [{ type: 'string' }, { type: 'integer' }] } } } } },
   })
+})
+
+t.test('the document states the release, and the headers in which the agent reads a token', async t => {
+  const agent = await agentWithHttp()
+  t.teardown(() => agent.close())
+  withTokens(agent)
+  const { info, security, components } = JSON.parse((await ask(agent.url, 'GET', '/v1/isthmus/openapi.json')).body.toString()) as Document
+  t.equal(
+    info.version,
+    (JSON.parse(readFileSync('package.json', 'utf8')) as { version: string }).version,
+    'the version is that of the package',
+  )
+  t.strictSame(security, [{ bearerToken: [] }, { consulToken: [] }, {}], 'a request may use either scheme, or none')
+  for (const name of security.flatMap(each => Object.keys(each))) {
+    const scheme = components.securitySchemes[name]!
+    const headers = scheme.type === 'http' ? { Authorization: `${scheme.scheme} unknown` } : { [scheme.name!]: 'unknown' }
+    const response = await fetch(`${agent.url}/v1/catalog/services`, { headers })
+    t.equal(await response.text(), 'ACL not found', `the agent looks up a token that is sent as ${name}`)
+  }
 })
 
 /** A Python that has schemathesis: `.ci/run` makes one; PYTHON_BIN names another. */

@@ -101,6 +101,6 @@ export interface AgentApi {
   'GET /v1/agent/health/service/name/*': { response: ServiceHealth[]; content: 'text/plain' }
   'GET /v1/isthmus/agent-problems': { response: AgentProblem[] }
   'POST /v1/isthmus/notify-test': { response: AgentProblem[] }
-  'GET /v1/isthmus/openapi.json': { response: { openapi: string; info: object; paths: object; components: object } }
+  'GET /v1/isthmus/openapi.json': { response: { openapi: string; info: object; security: object[]; paths: object; components: object } }
   'GET /v1/internal/isthmus/sidecars': { response: HostSidecars }
 }

@@ -1,6 +1,7 @@
 /** GET /v1/isthmus/openapi.json: an OpenAPI 3.1 document, generated from the route table and the declarations in wire/api. */
 import { existsSync, readFileSync } from 'node:fs'
 import { wireSchema } from '../../../lib/text/wire-schema.ts'
+import { version } from '../../../lib/version.ts'
 import type { ResponseOf } from '../../../wire/api/api.ts'
 import { parameters, type ParameterName } from './parameters.ts'
 import { consulVersion } from './parts.ts'
@@ -23,6 +24,12 @@ const failures: Record<string, string> = {
   '431': 'too many headers',
   '500': 'the request is invalid, as the message says, or an internal error',
   '503': 'temporarily unavailable, or the health status is critical',
+}
+
+/** The headers that `tokenOf` reads. It also accepts `?token=`, which is left out here because URLs end up in logs. */
+const securitySchemes = {
+  bearerToken: { type: 'http', scheme: 'bearer', description: 'The secret ID of an ACL token.' },
+  consulToken: { type: 'apiKey', in: 'header', name: 'X-Consul-Token', description: 'The secret ID of an ACL token.' },
 }
 
 type Document = ResponseOf<'GET', '/v1/isthmus/openapi.json'>
@@ -51,11 +58,13 @@ export function openApi(routes: readonly Route[]): Document {
     openapi: '3.1.0',
     info: {
       title: 'isthmus',
-      version: consulVersion,
-      description: 'The HTTP API of an isthmus agent: compatible with Consul, with additions under /v1/isthmus.',
+      version,
+      description: `The HTTP API of an isthmus agent: compatible with Consul ${consulVersion}, with additions under /v1/isthmus.`,
     },
+    // The empty requirement makes the token optional: without one, the agent's default token or the anonymous token applies.
+    security: [...Object.keys(securitySchemes).map(name => ({ [name]: [] })), {}],
     paths,
-    components: { schemas },
+    components: { schemas, securitySchemes },
   }
 }
 

@@ -5,6 +5,7 @@ import { parseAllDocuments } from 'yaml'
 import { actingAs } from '../../src/agent/lib/actor.ts'
 import { corePath } from '../../src/kubernetes/api/objects.ts'
 import { definitionsTemplate } from '../../src/kubernetes/resources/definitions.ts'
+import { descriptionKey, descriptions } from '../../src/kubernetes/resources/descriptions.ts'
 import { ServiceDefaults } from '../../src/mesh/config/config-entry.ts'
 import { renewalAdvice } from '../../src/mesh/sharing/shares.ts'
 import { encodeInvitation } from '../../src/wire/sharing/invitation.ts'
@@ -22,10 +23,42 @@ t.test("definitions have consul-k8s's field names, and prune nothing", t => {
   )
   t.same(Object.keys((JSON.parse(specs.get('ServiceIntentions')!) as { properties: object }).properties), ['sources', 'jwt', 'destination'])
   t.match(specs.get('ServiceDefaults'), /"mutualTLSMode":.*"externalSNI":/)
-  t.match(specs.get('Mesh'), '"tlsMinVersion":{"type":"string"}')
-  t.match(specs.get('ServiceResolver'), '"connectTimeout":{"x-kubernetes-int-or-string":true}')
+  t.match(specs.get('Mesh'), /"tlsMinVersion":\{"description":"[^"]+","type":"string"\}/)
+  t.match(specs.get('ServiceResolver'), /"connectTimeout":\{"description":"[^"]+","x-kubernetes-int-or-string":true\}/)
   for (const spec of specs.values())
     t.equal(spec.split('"properties"').length, spec.split('},"x-kubernetes-preserve-unknown-fields"').length)
+  t.end()
+})
+
+interface Schema {
+  description?: string
+  properties?: Record<string, Schema>
+  items?: Schema
+  additionalProperties?: Schema
+}
+
+/** Lists a schema and all fields below it, each with its path. */
+function fieldsOf(schema: Schema, path: string[]): [string[], Schema][] {
+  const { properties = {} } = schema.items ?? schema.additionalProperties ?? schema
+  return [[path, schema], ...Object.entries(properties).flatMap(([name, each]) => fieldsOf(each, [...path, name]))]
+}
+
+t.test('definitions describe every kind and field, and every description is used', t => {
+  const fields = parseAllDocuments(definitionsTemplate()).flatMap(each => {
+    const { spec } = each.toJS() as { spec: { names: { kind: string }; versions: [{ schema: { openAPIV3Schema: Schema } }] } }
+    return fieldsOf(spec.versions[0].schema.openAPIV3Schema, [spec.names.kind])
+  })
+  const texts = new Map(fields.map(([path, { description }]) => [path.join('.'), description]))
+  t.same(
+    [...texts.keys()].filter(path => !texts.get(path)),
+    [],
+    'nothing lacks a description',
+  )
+  t.match(texts.get('Share.spec.methods'), 'that the callers may use', 'the longest key applies')
+  t.match(texts.get('ServiceRouter.spec.routes.match.http.methods'), 'Matches any', 'a shorter key applies elsewhere')
+  const used = new Set(fields.filter(([path]) => path.length !== 2).map(([path]) => descriptionKey(path.toSpliced(1, 1))))
+  t.same([...new Set(Object.keys(descriptions)).difference(used)], [], 'no description is left over')
+  t.notMatch(definitionsTemplate(), '{{', 'Helm finds no template action in the texts')
   t.end()
 })
 

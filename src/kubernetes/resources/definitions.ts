@@ -6,6 +6,7 @@ import type * as z from 'zod'
 import { wireSchema, type JsonSchema } from '../../lib/text/wire-schema.ts'
 import { configEntryKinds } from '../../mesh/config/config-entry.ts'
 import { apiGroup, apiVersion } from '../conventions.ts'
+import { descriptionKey, descriptions } from './descriptions.ts'
 import { GuestSpec } from './guest-spec.ts'
 import { resourceKinds, type ResourceKind } from './kinds.ts'
 import { ImportSpec, PeerPolicySpec, ShareSpec } from './sharing-specs.ts'
@@ -13,6 +14,12 @@ import { Destination, isManagedField, PeeringSpec } from './specs.ts'
 
 const specs: Record<string, z.ZodType> = { Share: ShareSpec, Import: ImportSpec, PeerPolicy: PeerPolicySpec, Guest: GuestSpec }
 const open = { 'x-kubernetes-preserve-unknown-fields': true }
+const status = {
+  description:
+    'The condition Synced reports errors and warnings. Enforced, where present, is True once all affected proxies have confirmed.',
+  type: 'object',
+  ...open,
+}
 const synced = '.status.conditions[?(@.type=="Synced")]'
 
 /** The chart's template, with one definition on each line. */
@@ -26,6 +33,7 @@ function definitionOf({ kind, plural, entry }: ResourceKind): object {
   const properties = Object.fromEntries(fields.filter(([name]) => !isManagedField(name)))
   if (entry === 'service-intentions') properties['Destination'] = wireSchema(Destination)
   if (entry === 'imported-services') properties['Peer'] = { type: 'string' }
+  const spec = { description: 'The settings. An unknown field is refused, not dropped.', ...structural({ properties }, [kind]) }
   const version = {
     name: apiVersion,
     served: true,
@@ -37,7 +45,7 @@ function definitionOf({ kind, plural, entry }: ResourceKind): object {
       { name: 'Message', type: 'string', jsonPath: `${synced}.message` },
       { name: 'Age', type: 'date', jsonPath: '.metadata.creationTimestamp' },
     ],
-    schema: { openAPIV3Schema: { type: 'object', properties: { spec: structural({ properties }), status: { type: 'object', ...open } } } },
+    schema: { openAPIV3Schema: { type: 'object', description: descriptions[descriptionKey([kind])], properties: { spec, status } } },
   }
   return {
     apiVersion: 'apiextensions.k8s.io/v1',
@@ -48,17 +56,20 @@ function definitionOf({ kind, plural, entry }: ResourceKind): object {
   }
 }
 
-/** Kubernetes accepts only "structural" schemas: one type for each field. */
-function structural(schema: JsonSchema): JsonSchema {
+/** Kubernetes accepts only "structural" schemas: one type for each field. `path` is the kind, followed by the names of the fields. */
+function structural(schema: JsonSchema, path: readonly string[]): JsonSchema {
   const { type, properties, items, additionalProperties, oneOf, anyOf } = schema as Partial<Record<string, JsonSchema>>
   if (oneOf) return { 'x-kubernetes-int-or-string': true }
-  if (anyOf) return structural(anyOf[0] as JsonSchema)
-  if (items) return { type, items: structural(items) }
+  if (anyOf) return structural(anyOf[0] as JsonSchema, path)
+  if (items) return { type, items: structural(items, path) }
   if (properties) {
-    const fields = Object.entries(properties).map(([name, each]) => [fieldName(name), structural(each as JsonSchema)])
+    const fields = Object.entries(properties).map(([wire, each]) => {
+      const name = fieldName(wire)
+      return [name, { description: descriptions[descriptionKey([...path, name])], ...structural(each as JsonSchema, [...path, name]) }]
+    })
     return { type: 'object', properties: Object.fromEntries(fields), ...open }
   }
-  if (additionalProperties) return { type, additionalProperties: structural(additionalProperties) }
+  if (additionalProperties) return { type, additionalProperties: structural(additionalProperties, path) }
   return type ? { type } : open
 }
 

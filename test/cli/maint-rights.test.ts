@@ -1,4 +1,4 @@
-// What a token needs for `isthmus maint`, as docs/client-agents.md says.
+// What a token needs for `isthmus maint`, as docs/add-hosts.md#node-lifecycle says.
 import t from 'tap'
 import { agentWithHttp } from '../support/scenes/agent-parts.ts'
 import { against } from './harness.ts'

@@ -1,4 +1,4 @@
-// A vendor with `isthmus up --dns` calls two customers by name, and keeps their web pages apart: docs/host-wide-names.md.
+// A vendor with `isthmus up --dns` calls two customers by name, and keeps their web pages apart: docs/call-by-name.md#host-wide-names.
 import { appendFileSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'

@@ -1,4 +1,4 @@
-// A vendor with two hosts of `isthmus up`, and its customer: docs/redundant-host.md.
+// A vendor with two hosts of `isthmus up`, and its customer: docs/add-hosts.md#make-a-host-of-up-redundant.
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
@@ -198,7 +198,8 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
         `--initial-cluster=${machines.map(each => `${each.address}=http://${each.address}:2380`).join()}`,
       )
     // The page's files are used without TLS, which test/agent/state/store/etcd/access.test.ts covers.
-    const page = readFileSync('docs/redundant-host.md', 'utf8')
+    const page = readFileSync('docs/high-availability.md', 'utf8')
+      .split('## Grow hosts of `up` to three servers')[1]!
       .replaceAll('https:', 'http:')
       .replaceAll(/.*_file .*\n/g, '')
     const copyFromPage = (name: string, directory: string) =>

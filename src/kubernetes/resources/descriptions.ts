@@ -201,10 +201,10 @@ export const descriptions: Readonly<Record<string, string>> = {
   // Defaults of services and proxies
   ServiceDefaults: 'Sets the protocol, limits and proxy settings of the service of this name. See docs/traffic.md.',
   'ServiceDefaults.protocol': 'tcp (the default), http, http2 or grpc. Routes, retries and path rules need one of the last three.',
-  'ServiceDefaults.mode': 'transparent or direct. See docs/transparent-proxy.md.',
+  'ServiceDefaults.mode': 'transparent or direct. See docs/call-by-name.md#transparent-proxy.',
   ProxyDefaults: 'Settings for all proxies of a partition. See docs/proxy-config.md.',
   'ProxyDefaults.config': 'Keys such as protocol. docs/proxy-config.md lists them.',
-  'ProxyDefaults.mode': 'transparent or direct. See docs/transparent-proxy.md.',
+  'ProxyDefaults.mode': 'transparent or direct. See docs/call-by-name.md#transparent-proxy.',
   transparentProxy: 'Settings for captured connections.',
   outboundListenerPort: 'The port for captured connections. Default: 15001.',
   dialedDirectly: 'Lets callers reach one instance by its IP address, over mutual TLS.',

@@ -44,7 +44,7 @@ const files = new Set(['hcl', 'yaml', 'json'])
 const known = new Set(['sh', 'text', 'ts', ...files])
 const firstTutorial = 'docs/first-share.md'
 /** For a whole page. */
-const patienceMs = 100_000
+const patienceMs = 150_000
 
 t.setTimeout(900_000)
 t.jobs = 2

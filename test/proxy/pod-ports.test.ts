@@ -130,7 +130,7 @@ t.test("the drain does not wait for a connection to the pod's address, and leave
   t.equal(String((await once(socket, 'data'))[0]), 'still there')
 })
 
-t.test('a sole instance accepts callers while an open connection delays its exit', async t => {
+t.test('the only instance of a service accepts new calls while it drains an open connection', async t => {
   setLimits(t, drainTimes as { acceptMs: number }, { acceptMs: 0 })
   const { sidecar, port, ask } = await startPod(t, [scene.dbApp.port], { isSoleInstance: true })
   const { certPem: cert, keyPem: key } = await scene.mint.leaf(scene.westRoot, { san: `URI:${localId}` })

@@ -9,7 +9,7 @@ t.test('contexts beyond the size of the cache are built on demand', async t => {
   const get = (generation: number) => contexts.get({ ...root, generation } as unknown as ProxyIdentity, [root.certPem])
   const first = get(0).context()
   const last = Array.from({ length: 1000 }, (_, at) => get(at + 1)).at(-1)!
-  t.equal(get(0).context(), first, 'unused ones displace none')
+  t.equal(get(0).context(), first, 'contexts that were never used do not evict one that was')
   t.not(last.context(), first)
   t.equal(last.context(), last.context())
 })

@@ -18,7 +18,7 @@ t.test('the public listener of a shared process reports its limit', async t => {
   t.equal(await isRefusedAtLimit(t, false, createServer()), true, 'the caller recognizes the alert')
 })
 
-t.test('the same alert as a warning, which other TLS servers send when they close, is no limit', async t => {
+t.test('user_canceled at the warning level, which other TLS servers send when they close, is not a refusal at a limit', async t => {
   const warning = Buffer.from(limitAlert).fill(1, 5, 6)
   const server = createServer(socket => void socket.resume().end(warning))
   t.equal(await isRefusedAtLimit(t, true, server), false, 'the dial fails like any other')

@@ -12,7 +12,7 @@ import { data, decode, encode, hand, listen, ping, syn, window } from './wire.ts
 const deep = process.env['ISTHMUS_DEEP'] === '1'
 const word = fc.nat(0xffff_ffff)
 
-t.test('a header is read as it was written', async t => {
+t.test('decoding an encoded frame header returns that header', async t => {
   await t.resolves(
     fc.assert(
       fc.property(fc.nat(255), fc.nat(255), word, word, fc.nat(20), (type, flags, id, length, at) => {

@@ -32,7 +32,7 @@ async function start(t: Test) {
 // The bounds are five standard deviations from the expected counts.
 const isCanaryShare = (count: number) => count > 10 && count < 70
 
-t.test('no call is lost when a peer dies, and the canary takes over nothing', async t => {
+t.test('no call is lost when a peer dies, and the canary gets none of its weight', async t => {
   const { scene, spread } = await start(t)
   const before = await spread()
   t.ok(before.v1 > 40 && before.api > 40, 'both clusters serve')

@@ -151,7 +151,7 @@ const calls: Record<string, Options> = {
 
 for (const [limit, { held, ...options }] of Object.entries(limits)) {
   for (const [kind, more] of Object.entries(calls)) {
-    t.test(`${kind} does not leave ${limit} at its limit`, async t => {
+    t.test(`${kind} does not fail over from ${limit} at its limit`, async t => {
       const { hold, ask, answers, ejections } = await start(t, { ...options, ...more })
       const release = await hold('other')
       if (held > 1) await hold('other')
@@ -165,13 +165,13 @@ for (const [limit, { held, ...options }] of Object.entries(limits)) {
   }
 }
 
-t.test('TCP does not leave a sidecar that refuses the streams of an open session', async t => {
+t.test('TCP does not fail over from a sidecar that refuses the streams of an open session', async t => {
   const { hold, answers } = await start(t, { instances: [{ maxInboundConnections: 1 }] })
   await hold('db')
   t.strictSame(await answers(), [''], 'the connections are refused')
 })
 
-t.test("TCP does not leave a target at the caller's MaxConnections", async t => {
+t.test("TCP does not fail over from a target at the caller's MaxConnections", async t => {
   const { hold, answers } = await start(t, { upstream: { limits: { ...defaultCircuitLimits, maxConnections: 1 } } })
   await hold('db')
   t.strictSame(await answers(), [''], 'the connections are refused')

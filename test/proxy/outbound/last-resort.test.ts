@@ -56,7 +56,7 @@ t.test('a target that denies the caller keeps its own calls', async t => {
   t.strictSame(new Set(await askAll(10)), new Set(['v1']))
 })
 
-t.test('a split with a subset takes over nothing from a drained one', async t => {
+t.test('a split with a subset gets no calls of a drained split', async t => {
   const Splits = [{ Weight: 50 }, { Weight: 50, ServiceSubset: 'v2' }]
   const { ask } = await start(t, [resolver, { Kind: 'service-splitter', Name: 'shop', Splits }], { v1: 'drained' })
   await t.resolves(until(async () => (await ask()) === 'v1'))

@@ -94,7 +94,7 @@ t.test('templates give the addresses that Consul’s give', t => {
   t.end()
 })
 
-t.test('the key of earlier manuals is refused for a new cluster, and served with a warning for an existing one', t => {
+t.test('the example encrypt key of earlier manuals is refused for a new cluster, and accepted with a warning for an existing one', t => {
   const encrypt = 'bWFrZSB5b3VyIG93biBieTogaXN0aG11cyBrZXlnZW4='
   t.throws(() => settled({ encrypt, bind_addr: '127.0.0.1' }), /^encrypt is the example of the documentation.*isthmus keygen/)
   t.match(settled({ encrypt, bind_addr: '127.0.0.1', data_dir: t.testdir({ store: {} }) }).warnings, [

@@ -43,7 +43,7 @@ t.test('what stands for a secret that may not be seen is no secret', async t => 
   t.notOk(list.includes(reader.SecretID))
 })
 
-t.test('the first token is only for this machine', async t => {
+t.test("only a client on the server's host can bootstrap ACLs", async t => {
   const agent = await start(t, { acl: {} })
   const bootstrap = async (body: unknown, headers = {}): Promise<Answer> => {
     const response = await fetch(`${agent.url}/v1/acl/bootstrap`, { method: 'PUT', headers, body: JSON.stringify(body) })

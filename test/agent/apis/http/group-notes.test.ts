@@ -3,7 +3,7 @@ import t from 'tap'
 import { call } from '../../../support/processes.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 
-t.test('a resolver with settings and without a failover gets the remedy', async t => {
+t.test("writing a resolver that turns off the default group's failover prints the line that restores it", async t => {
   const agent = await agentWithHttp({})
   t.teardown(() => agent.close())
   const noteOf = async (body: object) => (await call(agent.server.port, '/v1/config', { method: 'PUT', body })).headers['x-isthmus-note']

@@ -254,7 +254,7 @@ t.test('the operator’s own management token and kept agent tokens are there af
   t.same([may(after, 'root'), after.agentTokens.get('agent')], ['read write', 'kept'], 'it is the way back in')
 })
 
-t.test('a restore with the deleted tokens replaces all tokens, and what every cluster has stays', async t => {
+t.test('a restore with --with-deleted replaces all tokens, but the built-in tokens and policies remain', async t => {
   const { acl, parts, store } = await start(t, { acl: { tokens: { initialManagement: 'root' } } })
   const saved = await acl.tokens.create(token({ serviceIdentities: [{ serviceName: 'web' }] }))
   const { archive } = await parts.backup.save()

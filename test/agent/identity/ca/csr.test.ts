@@ -154,7 +154,7 @@ void t.test('what is not one PEM block of DER is refused', t => {
   t.end()
 })
 
-void t.test('no change of any byte gets through, and none crashes', async t => {
+void t.test('a CSR with any changed byte is refused without a crash', async t => {
   const dir = temporaryDirectory('ca')
   const der = derOf(csr(dir, `URI:${apiId}`).pem)
   const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 1500

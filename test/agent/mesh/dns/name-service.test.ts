@@ -9,7 +9,7 @@ import { startScene } from './golden-catalog.ts'
 
 const runs = process.env['ISTHMUS_DEEP'] === '1' ? 20_000 : 500
 
-void t.test('the key of a name is read as it was written', async t => {
+void t.test('parsing the key of a DNS name returns its kind, peer and name', async t => {
   const text = fc.string({ unit: 'grapheme' })
   await fc.assert(
     fc.property(fc.constantFrom(...nameKinds), text, text, (kind, peer, name) => {

@@ -40,7 +40,7 @@ await t.test('an established peering is not held later', async t => {
   t.match(await globex.run(`accept ${renewal} --renew`), /^Connected/, 'its renewal needs no confirmation on either side')
 })
 
-await t.test('a name that is no partner is only reported', async t => {
+await t.test('a cluster with an unexpected name gets a warning instead of a hold, if no other partner has that name', async t => {
   const other = await startCluster(t, 'dc1')
   t.match(await other.run(`accept ${file(await vendor.run('invite initech'))} --invited-as initech`), /^Connected/)
   t.match(await vendor.run('status initech'), /Warning: .* invitation of initech calls itself dc1\./)

@@ -43,7 +43,7 @@ void t.test('no more than a number of instances is kept, those that came last', 
   t.not(read('web'), first)
 })
 
-void t.test('any series of sets is read as each of them alone is', async t => {
+void t.test('decoding a series of instance sets gives the same results as decoding each by itself', async t => {
   const names = Array.from({ length: 30 }, (_, i) => `n${i}`)
   // Includes duplicate names, also in another case, and invalid instances.
   const instance = fc.record({ node: fc.constantFrom(...names, 'N3', ''), port: fc.constantFrom(1, 2, 70_000), filler: fc.nat(2) })

@@ -40,14 +40,14 @@ for (const role of ['acceptor', 'dialer'] as const)
     t.strictSame(stored(), [first, second], 'it gets the revocation that it has missed')
   })
 
-void t.test('a bundle without a valid list lifts no revocation', async t => {
+void t.test('a trust bundle without a valid revocation list leaves the stored revocations in force', async t => {
   const { east, west, stored } = await scene(t, 'acceptor')
   await east.stop()
   t.equal(await importPlainBundle(east, west), undefined, 'its roots are accepted')
   t.strictSame(stored(), [first], 'the former list stays')
 })
 
-void t.test('a confirmation counts only for the list that it names', async t => {
+void t.test("a peer's confirmation counts only for the revocation list that it names", async t => {
   const { east, west } = await scene(t, 'acceptor')
   const ownConfirmation = { id: west.tables.trustBundle('east').value!.revocations!.id, isEnforced: true }
   await new PeeringRecords(west.store, west.tables).update('east', current => current && { ...current, ownConfirmation })
@@ -56,7 +56,7 @@ void t.test('a confirmation counts only for the list that it names', async t => 
   t.strictSame(lackingPeers(east.tables), [{ peer: 'west', reason: 'pending' }])
 })
 
-void t.test('a peer that has never sent a list is unable to enforce one', async t => {
+void t.test('a peer that has never sent a revocation list is reported as unable to enforce revocations', async t => {
   const [east, west] = [await Cluster.start('east'), await Cluster.start('west')]
   t.teardown(() => Promise.all([east.close(), west.close()]))
   await east.peerings.generateToken({ peerName: 'west' })

@@ -143,7 +143,7 @@ t.test('a report says when it is incomplete', async t => {
 const streamOf = (proxyId: string, isEnvoy: boolean, capabilities: Iterable<string>) =>
   ({ node: 'n1', proxyId, isEnvoy, capabilities: [...capabilities] }) as ProxyStream
 
-t.test('a write is refused only if it opens a route on which a proxy loses a term', async t => {
+t.test('a write is refused only if it opens a route on which a proxy cannot enforce a term of the share', async t => {
   const { share, unshare, write, source, configEntries } = await open(t)
   let streams = [streamOf('stock-sidecar-proxy', true, xdsCapabilities)]
   configEntries.reviewAccess = written => reviewOpenedAccess(written, { ...source, isTemporary: true }, async () => streams)

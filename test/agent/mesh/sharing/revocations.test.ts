@@ -80,7 +80,7 @@ t.test('a revoked wildcard covers the callers that it had admitted, until one is
   t.same(await sources('api'), ['named@east allow', 'shared@east allow'])
 })
 
-t.test('a member of a service stays unexported', async t => {
+t.test('writing saved exports does not export a revoked member of a service again', async t => {
   const { send, read, write, unshare } = await scene(t)
   await send('PUT', 'isthmus/shares', { ...web, Members: ['api-0'] })
   const saved = { Kind: 'exported-services', Name: 'default', Services: (await read('config/exported-services/default')).Services }
@@ -97,7 +97,7 @@ t.test('a route to a shared service does not reopen a revoked name', async t => 
   t.same(await sources('api'), ['web@east deny'])
 })
 
-t.test('an offboarded peer gets nothing by returning to its sameness group', async t => {
+t.test('an offboarded peer gains no access when it is added to its sameness group again', async t => {
   const { send, write, intentions, sources } = await scene(t)
   const group = { Kind: 'sameness-group', Name: 'regions', Members: [{ Peer: 'east' }, { Peer: 'west' }] }
   await write(group)

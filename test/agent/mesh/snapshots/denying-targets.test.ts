@@ -91,7 +91,7 @@ t.test('a route that names the peer reaches it while a failover skips it', async
   t.same(follow().targets, ['api@north'], 'the failover')
 })
 
-t.test('a split whose peer denies the caller keeps its calls, and takes over no others', async t => {
+t.test('a split whose peer denies the caller keeps its own weight, and gets no weight of other splits', async t => {
   await setTerms('west', denying)
   await world.entry({ kind: 'service-resolver', name: 'api' })
   await world.entry({ kind: 'service-splitter', name: 'api', splits: [{ weight: 50 }, { weight: 50, peer: 'west' }] })

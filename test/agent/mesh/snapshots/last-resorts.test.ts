@@ -48,7 +48,7 @@ function statedByWest(service: string, cause: string): Promise<void> {
   return world.imported('west', `${service}-sidecar-proxy`, marked)
 }
 
-t.test('a drain marks only its services', async t => {
+t.test('a drain makes only the drained services last resorts', async t => {
   await drain('', ['db'])
   t.strictSame(follow(), { marks: {}, targets: ['api'] })
   await drain('', ['db', 'API'])
@@ -57,7 +57,7 @@ t.test('a drain marks only its services', async t => {
   t.strictSame(follow(), { marks: { local: 'drained', west: 'drained' }, targets: ['api'] }, 'if all are drained, no call moves')
 })
 
-t.test('a peer can mark only the service that carries the mark, and only as drained or stopping', async t => {
+t.test("a peer's last-resort mark applies only to that exported service, and only if it is drained or stopping", async t => {
   await statedByWest('db', 'drained')
   await statedByWest('api', 'denies')
   t.strictSame(follow().marks, {})
@@ -65,7 +65,7 @@ t.test('a peer can mark only the service that carries the mark, and only as drai
   t.strictSame(follow().marks, { west: 'stopping' })
 })
 
-t.test('a service is stopping only while no other instance serves', async t => {
+t.test('a service with a stopping instance is a last resort only while it has no other instance', async t => {
   await world.put(keys.stop('api-sidecar-proxy', 'n1', 'api-sidecar-proxy'), { node: 'n1', proxyId: 'api-sidecar-proxy' })
   t.strictSame(follow(), { marks: { local: 'stopping' }, targets: ['api@west'] })
   await world.service({ ...world.tables.connectInstances('api').value[0]!.service, id: 'second', port: 21_002 })

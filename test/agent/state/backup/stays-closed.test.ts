@@ -96,7 +96,7 @@ t.test('a restore saves the state that it replaces, and continues if it cannot',
   t.notOk(tables.kv('newer').value, 'the restore is complete without it')
 })
 
-t.test('deleted peerings return only with the flag, and their revoked shares not even then', async t => {
+t.test('deleted peerings return only with --with-deleted, and their revoked shares stay closed even then', async t => {
   const { send, save, shares, peerings, tables } = await scene(t)
   const names = () => tables.peerings().value.flatMap(each => (each.state === 'DELETING' ? [] : each.name))
   await peerings.generateToken({ peerName: 'east' })
@@ -111,7 +111,7 @@ t.test('deleted peerings return only with the flag, and their revoked shares not
   t.same(await shares(), [])
 })
 
-t.test('deleted tokens return only with the flag, and newer ones keep their policies', async t => {
+t.test('deleted tokens return only with --with-deleted, and newer tokens keep their policies', async t => {
   const { request, send, save } = await scene(t)
   const create = async () => {
     const policy = await send('PUT', 'acl/policy', { Name: 'writer', Rules: 'key_prefix "" { policy = "write" }' })

@@ -43,7 +43,7 @@ for (const [what, meta, address] of [
   ['a host that only dials out', ofUp, noAddress],
   ['a gateway without up', {}, 'vendor.example'],
 ] as const)
-  t.test(`${what} does not keep it`, async t => {
+  t.test(`${what} does not keep PeerThroughMeshGateways`, async t => {
     const { send, mesh } = await scene(t, meta, address)
     await send('PUT', 'config', { Kind: 'mesh' })
     t.equal(mesh()?.peering, undefined)

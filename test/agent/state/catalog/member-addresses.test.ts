@@ -19,7 +19,7 @@ const remove = (key: string) => world.write([{ op: 'delete', key }])
 const addressOf = (service: string) => addressOfName(world.tables, service, '').value
 const serviceAt = (address: string) => serviceAtMemberAddress(world.tables, address).value
 
-t.test('only a member gives a plain name an address, and a local address wins', async t => {
+t.test('NAME.virtual.consul gets an address only from a member of the default group, and a local address takes precedence', async t => {
   await assign('acme', 'api', '240.0.0.1')
   t.equal(addressOf('api'), undefined, 'a peer outside the group')
   await assign('north', 'api', '240.0.0.2')
@@ -29,7 +29,7 @@ t.test('only a member gives a plain name an address, and a local address wins', 
   t.equal(serviceAt('254.0.0.2'), 'api', 'the earlier address keeps its name')
 })
 
-t.test("the address lasts as long as the member's reservation", async t => {
+t.test("a derived virtual address leads to its service until the member's address is pruned", async t => {
   await assign('west', 'api', '247.1.2.3')
   await remove(keys.virtualIp('west', 'api'))
   t.equal(addressOf('api'), undefined, 'the name has no address once the export ends')

@@ -120,7 +120,7 @@ t.test('a query that finds nobody tries its targets in their order; a datacenter
   t.equal(queries.answer('nobody'), undefined)
 })
 
-t.test('a query with a sameness group needs that group, and keeps it alive', async t => {
+t.test('a query with a sameness group needs that group, and prevents its deletion', async t => {
   const made = await scene(t)
   const queries = new Queries({ ...made, datacenter: 'dc1' })
   const create = (more: object = {}) => queries.create(query('q', { samenessGroup: 'g', ...more }))

@@ -7,7 +7,7 @@ import { expiryOf, wasDenied } from '../../../../src/mesh/sharing/share-state.ts
 const stored = (key: string, record: object) => ({ key, value: Buffer.from(JSON.stringify(record)) })
 const migrated = (key: string, record: object) => JSON.parse(Buffer.from(migrateCheck(stored(key, record)).value).toString())
 
-await t.test('a check gets its cause and its accessor', async t => {
+await t.test("the migration derives a check's cause and accessor ID from its text", async t => {
   const output = 'The pod is terminating, and still serves'
   t.strictSame(migrated('check/a/b', { output }), { output, cause: { kind: 'pod-serving' } }, 'the cause')
   t.equal(migrated('check/a/b', { notes: 'Registered with the token 7' }).accessorId, '7', 'the accessor')
@@ -15,7 +15,7 @@ await t.test('a check gets its cause and its accessor', async t => {
     t.equal(migrateCheck(entry), entry, `${entry.key} is not rewritten`)
 })
 
-await t.test('a token gets its join token, its host and its pod', async t => {
+await t.test("the migration derives a token's join token, host and pod from its text", async t => {
   const of = (description: string, fields = {}) => migrateToken(AclToken.parse({ description, ...fields }))
   const enrolled = 'enrolled with the join token j1, operator of "isthmus up" on b'
   t.has(of(enrolled), { joinTokenId: 'j1', joinedHost: 'b' }, 'from its description')

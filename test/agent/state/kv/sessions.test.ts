@@ -186,7 +186,7 @@ t.test('prepared queries that are bound to a session end with it', async t => {
   t.ok(queries.resolve('a'), 'a name that was bound is free')
 })
 
-t.test('a session that could not live is refused in words', async t => {
+t.test('creating an invalid session fails with a message that names the cause', async t => {
   const { sessions, catalog } = await scene(t)
   await catalog.register({ node: 'n1', skipNodeUpdate: true, check: { checkId: 'bad', status: 'critical' } })
   for (const [more, message] of [

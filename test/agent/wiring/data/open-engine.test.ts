@@ -159,7 +159,7 @@ t.test('a wrong password ends the start; the right one needs permission for the 
   )
 })
 
-t.test('the key of earlier manuals creates no cluster in etcd, and an existing cluster accepts it', options, async t => {
+t.test('the example encrypt key of earlier manuals creates no cluster in etcd, and an existing cluster accepts it', options, async t => {
   const etcd = await startEtcd()
   t.teardown(() => etcd.close())
   const data_dir = t.testdir({})

@@ -147,7 +147,7 @@ t.test('a source of a peer never changes what a local caller may do, nor one of 
   )
 })
 
-t.test('any text as a forwarded caller is judged without a throw and lets nobody in', async t => {
+t.test('random text as a forwarded caller is denied without an exception', async t => {
   const gateway = 'spiffe://own.consul/gateway/mesh/dc/dc1'
   const compiled = compileIntentions([], {
     localTrustDomain: 'own.consul',

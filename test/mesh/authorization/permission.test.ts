@@ -242,7 +242,7 @@ t.test('a regex that allows must match the decoded path too', t => {
   t.end()
 })
 
-t.test('a denial covers every reading of a path, and of its own pattern', t => {
+t.test("a denial matches every interpretation of the request's path, and of its own pattern", t => {
   const cases: [Http, string][] = [
     [{ pathPrefix: '/admin' }, '//host/admin'],
     [{ pathPrefix: '/admin' }, '/%61dmin/../public'],

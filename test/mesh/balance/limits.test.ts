@@ -5,7 +5,7 @@ import { defaultRetryLimits } from '../../../src/mesh/routing/balance-settings.t
 import { RetryBudget } from '../../../src/mesh/balance/retry-budget.ts'
 import * as fc from '../../support/fast-check.ts'
 
-t.test('no count is ever over its limit, whatever begins and ends', async t => {
+t.test('no counter exceeds its limit, in any order of acquisitions and releases', async t => {
   const limit = fc.integer({ min: 0, max: 4 })
   const steps = fc.array(fc.constantFrom('request', 'pending', 'connection', '-request', '-pending', '-connection'), { maxLength: 60 })
   await t.resolves(

@@ -30,7 +30,7 @@ for (const policy of balancePolicies) {
     t.end()
   })
 
-  t.test(`${policy}: what is skipped is passed over, and there is a pick while one is left`, async t => {
+  t.test(`${policy}: a skipped endpoint is never picked, and a pick succeeds while any other remains`, async t => {
     const some = fc.uniqueArray(fc.integer({ min: 1, max: 12 }), { maxLength: 12 })
     await t.resolves(
       fc.assert(

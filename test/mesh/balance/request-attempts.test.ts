@@ -107,7 +107,7 @@ t.test('the first retry after a broken connection is free, every other is charge
   t.equal(share.retries['over-budget'].count, 2)
 })
 
-t.test('every count is ended once, also if the request moves, and each attempt has one result', async t => {
+t.test('every counter is released once, also if the request changes its target, and each attempt has one result', async t => {
   const [first, next] = [upstream({ statuses: [503], budgetMinimum: 1 }), upstream()]
   const attempts = begun(first.share)
   t.ok(respond(attempts, 503) && attempts.retryAfter('status', true, true))

@@ -84,7 +84,7 @@ t.test('a name or path that would break the line makes no cookie', t => {
   t.end()
 })
 
-t.test('whatever a caller sends is hashed or not, and never an exception', async t => {
+t.test('hashing never throws, whatever a caller sends', async t => {
   const policies: Given[] = [
     { field: 'cookie', name: 'sid', generate: { ttlMs: 1, path: '/' } },
     { field: 'query_parameter', name: 'id' },

@@ -13,16 +13,16 @@ function hangs(nth: number, waitMs: number): number {
   return verdicts.slice(-100).filter(Boolean).length
 }
 
-t.test('an instance that answers nothing hangs', async t => {
+t.test('an instance that answers no request counts as hanging', async t => {
   t.equal(hangs(Infinity, 2000), 100, 'if its callers wait')
   t.equal(hangs(Infinity, 200), 100, 'and also if each gives up early')
 })
 
-t.test('one cheap path hides no hang', async t => {
+t.test('an instance that answers only one request in 20 counts as hanging', async t => {
   t.equal(hangs(20, 2000), 100, 'one response in 20 requests excuses nothing')
 })
 
-t.test('long polls and impatient callers show no hang', async t => {
+t.test('long polls and early cancellations do not make an instance count as hanging', async t => {
   t.equal(hangs(4, 2000), 0, 'while a quarter of the requests is answered')
   t.equal(hangs(20, 30_000), 0, 'while polls of 30 s overlap with any response')
   t.equal(hangs(20, 200), 0, 'while callers cancel early, and responses keep coming')

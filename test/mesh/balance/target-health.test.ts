@@ -60,7 +60,7 @@ t.test('a single failure moves no call', async t => {
   t.equal(shareOf(call([well, well], 1000), 0), 1, 'all calls stay')
 })
 
-t.test('if only some calls move, those of the same users do', async t => {
+t.test('in a partial failover, the calls of the same users move each time', async t => {
   const random = seeded(2)
   const calls = callerOf(2)([() => (random() < 0.1 ? 'unavailable' : 'good'), well], 5000)
   const [low, high] = [calls.filter(({ point }) => point < 0.2), calls.filter(({ point }) => point > 0.9)]
@@ -68,7 +68,7 @@ t.test('if only some calls move, those of the same users do', async t => {
   t.ok(shareOf(high, 1) > 0.4, 'those with high points move')
 })
 
-t.test('only an outage makes calls leave', async t => {
+t.test('only unavailable, unanswered and broken calls cause a failover', async t => {
   for (const result of ['error', 'overloaded', 'rate-limited', 'denied', 'unknown'] as const)
     t.equal(shareOf(callerOf(2)([() => result, well], 200), 0), 1, `no call moves after the result ${result}`)
   for (const result of ['unavailable', 'unanswered', 'broken'] as const)
@@ -101,7 +101,7 @@ t.test('while all targets fail, calls go to one that responds, and then to the o
   }
 })
 
-t.test('a left target gets few trials, and has its calls back within 25 s of its recovery', async t => {
+t.test('a failed target gets few trial calls, and has its calls back within 25 s of its recovery', async t => {
   const call = callerOf(2)
   const trials = call([dead, well], 15_000).filter(({ at }, i) => at === 0 && i >= 3000).length
   t.equal(trials, 12, 'one trial in 20 s')
@@ -125,7 +125,7 @@ t.test('a target takes fewer moved calls only while it builds a queue', async t 
   t.ok(movedWith(fast, ({ nowMs }) => (nowMs < 8000 ? 5 : Math.min((waitMs += 2), 100_000) ** 1.3)) < 0.6, 'a growing queue does')
 })
 
-t.test('a pause of a target turns no moved call away', async t => {
+t.test('a single pause of a failover target does not reduce the calls that move to it', async t => {
   const health = new TargetHealth()
   const record = (begunMs: number, respondedMs: number) =>
     health.record({ result: 'good', isMoved: begunMs >= 1000, begunMs, respondedMs }, [])

@@ -118,7 +118,7 @@ t.test('normalising again changes nothing, and leaves no dot segment, double sla
   )
 })
 
-t.test('any text is judged without a throw, and a form never grows', async t => {
+t.test('parsing any text as a path does not throw, and no normalized form is longer than the input', async t => {
   await t.resolves(
     fc.assert(
       fc.property(fc.string({ unit: 'binary', maxLength: 64 }), text => {

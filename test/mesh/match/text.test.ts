@@ -12,7 +12,7 @@ import { rewritten } from '../../../src/mesh/routing/routing.ts'
 import { RouteTable } from '../../../src/mesh/routing/route-table.ts'
 import * as fc from '../../support/fast-check.ts'
 
-t.test('UTF-8 is read as it is written, and every other byte has a reading too', async t => {
+t.test('valid UTF-8 is decoded, and any other byte is read as Latin-1', async t => {
   await fc.assert(fc.property(fc.string({ unit: 'binary' }), text => textOf(byteString(text)) === Buffer.from(text).toString()))
   const cases: [string, string, string][] = [
     ['\xe9quipe', 'équipe', 'Latin-1'],

@@ -57,7 +57,7 @@ t.test('anything else is no id', t => {
   t.end()
 })
 
-t.test('a name that needs escaping survives the way there and back', async t => {
+t.test('a name that needs escaping is unchanged after formatting and parsing', async t => {
   await t.resolves(
     fc.assert(
       fc.property(fc.string({ minLength: 1, maxLength: 40 }), service => {
@@ -68,7 +68,7 @@ t.test('a name that needs escaping survives the way there and back', async t => 
   )
 })
 
-t.test('no text makes the reader throw', async t => {
+t.test('parsing any text as a SPIFFE ID does not throw', async t => {
   await t.resolves(
     fc.assert(
       fc.property(fc.string({ maxLength: 60 }), text => {

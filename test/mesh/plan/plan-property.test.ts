@@ -109,7 +109,7 @@ function said(plan: Plan | undefined): unknown {
 
 const numRuns = process.env.ISTHMUS_DEEP === '1' ? 50_000 : 500
 
-t.test('a plan made from the one before says the same as one made afresh', async t => {
+t.test('an incrementally compiled plan equals one that is compiled from scratch', async t => {
   await fc.assert(
     fc.property(history, ([first, sets]) => {
       const resources = new Map<string, Resource>([['self/p', { ...first, version: JSON.stringify(first.value) } as unknown as Resource]])
@@ -200,7 +200,7 @@ t.test('valid routes follow every change of their endpoints, roots, rivals and s
   t.ok(served > numRuns, 'the gateway had routes')
 })
 
-t.test('a gateway serves no name outside its owner’s trust domain, and none that two may claim', async t => {
+t.test('a gateway serves no name outside its owner’s trust domain, and none that two owners could claim', async t => {
   let served = 0
   await fc.assert(
     fc.property(self, fc.array(fc.oneof(row, honestRow), { maxLength: 6 }), fc.array(roots, { maxLength: 1 }), (self, rows, odd) => {

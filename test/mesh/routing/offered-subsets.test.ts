@@ -38,7 +38,7 @@ t.test('a subset is served if a split or the only target leads to it, and lackin
   t.same(offered({ resolver: { DefaultSubset: 'v1' }, router }), notKept, 'only the router decides')
 })
 
-t.test('the lists have the limit of a Meta value', async t => {
+t.test('the lists of served and lacking subsets are limited to the size of a Meta value', async t => {
   const served = Array.from({ length: 20 }, (_, i) => String(i).padStart(63, 'v'))
   const meta = Object.fromEntries(subsetsToMeta({ served, lacking: ['v2'] }))
   t.same(subsetsInMeta(meta), { served: served.slice(0, 8), lacking: ['v2'] }, 'an exporter leaves out whole names')

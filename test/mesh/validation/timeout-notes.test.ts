@@ -19,7 +19,7 @@ t.test('a timeout under 1 ms has a note', async t => {
   t.same(noted(resolver({ RequestTimeout: '1ms', ConnectTimeout: 0 })), [])
 })
 
-t.test('a PerTryTimeout that the request timeout precedes has a note', async t => {
+t.test('a PerTryTimeout that is not shorter than the request timeout causes a warning', async t => {
   const notes = (Destination: object) => entryNotes(router({}, { Destination }))
   t.match(notes({ PerTryTimeout: '20s' }), [/^PerTryTimeout of Routes\[1\] changes nothing/], 'the default timeout is shorter')
   t.match(notes({ PerTryTimeout: '2s', RequestTimeout: '2s' }), [/raise RequestTimeout$/], 'both are equal')

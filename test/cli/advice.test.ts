@@ -67,7 +67,7 @@ await t.test('an error has the words of its commands', async t => {
   t.match((await run('guest create acme')).stderr, `--caller NAME=@FILE --http-addr ${agent.url}\n`, 'the flags follow the command')
 })
 
-await t.test('why has the words of its commands', async t => {
+await t.test('the report of why lists its advised commands as arrays of arguments', async t => {
   const report = await (await fetch(`${agent.url}/v1/isthmus/why?source=web&destination=api`)).json()
   t.has(report, { Commands: [['isthmus', 'sidecar', '--for', 'web']] })
 })

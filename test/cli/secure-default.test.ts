@@ -51,7 +51,7 @@ t.test('a cluster whose configuration makes no choice is secure, also after a re
   t.match(await second.run('kv', 'get', 'a'), { code: 0, stdout: 'b\n' })
 })
 
-t.test('the steps in the log open a secure cluster', async t => {
+t.test('secure = false and acl mode off together turn off the ACLs of a secure cluster', async t => {
   const { home, start } = scene(t)
   await (await start()).agent.close()
   const { run, mode } = await start(`secure = false ${http}`)
@@ -100,7 +100,7 @@ t.test('a cluster without a stored choice starts as it was, and fails check unti
   t.match(await denying.run('check', '--token', 'root'), { code: 0 }, 'ACLs that deny by default are a choice')
 })
 
-t.test('the backup of an open cluster does not open a secure one', async t => {
+t.test('restoring the backup of a cluster without ACLs leaves a secure cluster secure', async t => {
   const { home, start } = scene(t)
   const file = join(home, 'open.snap')
   const open = await start(`secure = false ${http}`, { name: 'open' })

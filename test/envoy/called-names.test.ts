@@ -47,7 +47,7 @@ t.test('routes with Envoys', { skip }, async t => {
     'service-splitter': { Splits: [{ Weight: 100, Service: 'shop' }] },
   }
   for (const [kind, fields] of Object.entries(routings))
-    await t.test(`an Envoy behind a ${kind} loses no JWT and no path`, async t => {
+    await t.test(`the JWT and the paths of the called name still apply at an Envoy behind a ${kind}`, async t => {
       await intend('shop', all)
       await intend('alias', all, requiresLogin)
       t.match((await write(kind, 'alias', fields)).text, /nothing was changed.*JWT requirement.*Envoy/, 'a route that loses a JWT')

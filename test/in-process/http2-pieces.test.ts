@@ -4,7 +4,7 @@ import { Http2Pieces } from '../../src/in-process/http2-pieces.ts'
 import { flag, frame, headerBytes, writeHeader } from '../../src/proxy/http2/wire/frames.ts'
 import * as fc from '../support/fast-check.ts'
 
-t.test('cuts are at the ends of header blocks, and nowhere else', async t => {
+t.test('HTTP/2 data is split only at the ends of header blocks', async t => {
   const frames = fc.array(fc.record({ type: fc.nat(10), flags: fc.nat(15), payload: fc.uint8Array({ maxLength: 40 }) }))
   const property = fc.property(frames, fc.iterator(fc.integer({ min: 1, max: 60 }), { minLength: Infinity }), (list, sizes) => {
     const wanted: number[] = []

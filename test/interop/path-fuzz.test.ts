@@ -50,7 +50,7 @@ function randomPath(): string {
   return first + others.join('') + sometimes(0.1, ['/', '/.', '%2F', '/..', '//'])
 }
 
-t.test('no server leaves a rule by a path that the rule admits', async t => {
+t.test('no real server resolves an allowed path to a resource outside the rule', async t => {
   const readers = await startFileServers(t)
   const compiled = rules.map(([name, permissions, contains]) => {
     const source = { name: 'web', destination: 'api', peer: 'acme', permissions, precedence: 9, type: 'consul' } as const

@@ -177,7 +177,7 @@ t.test('the label decides the ports, the default and the address of the app, wit
   await becomes(() => view()[3], true, 'the pods of a namespace that has left accept the plaintext of their successors')
 })
 
-t.test('without consent, observe opens nothing', async t => {
+t.test('without allowObserve, a namespace in the mode observe is enforced', async t => {
   const withoutConsent = await start(t, 'observe', {})
   const pod = await withoutConsent.startPod('api', { port: 8080, isAdopted: true })
   t.match(withoutConsent.planOf(pod).self, { pod: { mode: 'enforce' }, defaultAction: 'deny', transparent: { isPermissive: false } })

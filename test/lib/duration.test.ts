@@ -75,7 +75,7 @@ t.test('a printed duration reads back as itself', async t => {
   await t.resolves(fc.assert(fc.property(fc.integer({ min: -1e12, max: 1e12 }), ms => parseDuration(formatDuration(ms)) === ms)))
 })
 
-t.test('no text makes the reader throw, or think long', async t => {
+t.test('parsing any text as a duration neither throws nor takes long', async t => {
   await fc.assert(fc.property(fc.string(), text => parseDuration(text) === undefined || Number.isFinite(parseDuration(text))))
   const started = ownNow()
   parseDuration('1'.repeat(10_000))

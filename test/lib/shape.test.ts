@@ -190,7 +190,7 @@ t.test('base64 is checked', t => {
   t.end()
 })
 
-t.test('what is written reads back as itself', async t => {
+t.test('decoding an encoded value returns that value', async t => {
   const text = fc.string({ maxLength: 8 })
   const arbitrary = fc.record({
     id: text,

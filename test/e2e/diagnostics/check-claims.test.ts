@@ -115,7 +115,7 @@ await t.test('a key source that fails is reported until it works', async t => {
   t.ok(await reported(west, /jwt-provider idp/, false), 'the problem ends')
 })
 
-await t.test('access for a missing partition is reported, also when that is created', async t => {
+await t.test('check reports an intention for a missing partition, and so does the creation of that partition', async t => {
   await west.write('service-intentions', 'ops', { Sources: [{ Name: 'web', Partition: 'team', Action: 'allow' }] })
   await reported(west, /no partition team, but .* service-intentions\/ops/)
   t.match(await west.run('partition create --name team'), /in default already give access/)

@@ -59,7 +59,7 @@ t.test('an older proxy is refused, and named by check and by a revocation', asyn
   t.notMatch((await server.cli('share', '--format', 'json')).stdout, '"active"', 'although it is stored')
 })
 
-t.test('a proxy that cannot apply the source address host gets no way to its app', async t => {
+t.test('a proxy that does not support the source address host cannot reach its app', async t => {
   const write = () =>
     server.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'broker', Meta: { 'isthmus-source-address': 'host' } })
   await write()

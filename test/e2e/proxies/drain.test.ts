@@ -86,7 +86,7 @@ t.test('a sidecar that is asked to end', async t => {
     'an idle connection is closed only then',
   )
 
-  await t.test('a sole gateway serves while a connection delays its exit, and a second signal ends it at once', async t => {
+  await t.test('the only gateway accepts new calls while it drains an open connection, and a second signal stops it at once', async t => {
     await east.proxy('web', 'sidecar', '--for', 'web')
     await until('a tunnel crosses', async () => (await exchange(scene.dbPort, 'x')) === 'Xbye')
     const tunnel = connect(scene.dbPort, '127.0.0.1').on('error', () => {})

@@ -157,7 +157,7 @@ await t.test('a port refuses foreign web pages', async t => {
   t.match((await call(apiPort, '/', { headers })).json, { 'x-isthmus-partner': 'globex' }, 'and so does --host')
 })
 
-await t.test('a caller chooses the site of an app only if the operator allows that', async t => {
+await t.test("an app gets the caller's Host header only if the operator allows that", async t => {
   const headers = { host: 'hr.example', 'x-forwarded-host': 'hr.example', 'x.forwarded_host': 'hr.example' }
   const other = await call(apiPort, '/', { headers })
   t.has(other.json, { host: `localhost:${oldApp}` }, 'the app gets the host of its address')
@@ -193,7 +193,7 @@ await t.test('the refusal of a login by form post advises a command that admits 
   t.equal((await post('/sso/callback')).status, 403, 'the path is removed with the origins')
 })
 
-await t.test("Node's fetch is no web page, also under a name that is not loopback", async t => {
+await t.test("Node's fetch is not refused as a web page, even under a name that is not loopback", async t => {
   t.equal((await fetch(`http://0.0.0.0:${apiPort}/`)).status, 200)
 })
 

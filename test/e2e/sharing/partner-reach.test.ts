@@ -82,7 +82,7 @@ await t.test("foreign web pages cannot use a sidecar's upstream to a peer", asyn
   t.equal(await post(flagPort, 'https://shop.example'), 403, 'the port of --upstream refuses the page too')
 })
 
-await t.test('a stated address applies to partners too', async t => {
+await t.test('an explicit source address applies to partners too', async t => {
   await write({ Kind: 'service-defaults', Name: 'db', Protocol: 'tcp', Meta: { 'isthmus-source-address': '127.0.0.1' } })
   t.ok(await until('the app sees 127.0.0.1', async () => (await exchange(partner!.db, 'x')) === '127.0.0.1'))
 })

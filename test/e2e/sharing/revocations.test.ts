@@ -165,7 +165,7 @@ await t.test('a single file', { skip: needsLinux('further loopback addresses') }
 
 const released = process.env['OLDER_BIN']
 
-await t.test('an upgraded host', { skip: !released && 'set OLDER_BIN to the program of 0.4.0' }, async t => {
+await t.test('an upgrade reopens no revoked share', { skip: !released && 'set OLDER_BIN to the program of 0.4.0' }, async t => {
   t.teardown(stopHosts)
   const [host, files, [port]] = [hostNamed('vendor', released), directoryOfFiles(''), await freePorts(1)]
   const backup = join(temporaryDirectory('backup'), 'backup.tgz')

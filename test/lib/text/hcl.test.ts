@@ -139,7 +139,7 @@ void t.test('a long hostile text ends in a blink', t => {
   t.end()
 })
 
-void t.test('what is written as HCL comes back, and random text never throws', async t => {
+void t.test('parsing written HCL returns the original value, and parsing random text never throws', async t => {
   const text = fc.string({ unit: 'grapheme' })
   const { value } = fc.letrec<{ value: Hcl; map: { [key: string]: Hcl } }>(tie => ({
     value: fc.oneof(

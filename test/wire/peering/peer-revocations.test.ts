@@ -19,7 +19,7 @@ void t.test("a peer gets the revocations that apply to its partition, and no oth
   t.strictSame(listForPeers(stored, 'shop').list.revoked, stored.slice(0, 2))
 })
 
-void t.test('above the limit, the newest marks are left out', async t => {
+void t.test('above the limit, the newest revocations are left out', async t => {
   const { list, isComplete } = listForPeers([revocation(1, maxMarks - 1), revocation(2, 2), revocation(3, 1)], 'default')
   t.strictSame(list.revoked, [revocation(1, maxMarks - 1), revocation(2, 1)], 'earlier revocations stay')
   t.equal(isComplete, false, 'the sender knows that the list is incomplete')

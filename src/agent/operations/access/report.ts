@@ -5,6 +5,7 @@
  */
 import { advise } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
+import { mapInSlices } from '../../../lib/time/slices.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
 import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
@@ -135,23 +136,26 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
   const leading = deciding.flatMap(({ kind, name }) => (kind === 'exported-services' ? reexported.map(each => each.service) : name))
   const sharing = await sourceWithProxies(
     call,
-    leading.includes('*') ? undefined : leading.flatMap(name => namesLeadingTo(tables, name).value),
+    leading.includes('*') ? undefined : (await mapInSlices(leading, name => namesLeadingTo(tables, name).value)).flat(),
   )
   const effects = effectLists(await effectsOfChanges(deciding, sharing, peerings))
   const origins = [...revoked.map(each => each.source), ...unexported.map(each => each.to)]
   const affected = new Set([...origins.flatMap(each => each.peer || []), ...(known?.peers ?? [])].filter(each => !peers.includes(each)))
+  const ofRevoked = await mapInSlices(revoked, ({ service, source }) =>
+    [
+      service,
+      ...(source.peer ? view.access.otherTargets(service).filter(each => isExportedToPeer(exported, each, source.peer!)) : []),
+    ].flatMap(each => accessOf(source, each, visible)),
+  )
+  const dormant = await mapInSlices(unexported, ({ service, to }) => dormantAccess(to, service, visible))
+  const ofPeers = await mapInSlices(affected, peer => accessOfPeer(peer, concerned.services, visible))
   const undoneBy = currentActor()?.undoneBy
   const open = [
     ...(undoneBy ? [{ Text: 'this change lasts only until the Kubernetes API is available again.', Advice: undoneBy }] : []),
     ...consent.open(streams),
-    ...revoked.flatMap(({ service, source }) =>
-      [
-        service,
-        ...(source.peer ? view.access.otherTargets(service).filter(each => isExportedToPeer(exported, each, source.peer!)) : []),
-      ].flatMap(each => accessOf(source, each, visible)),
-    ),
-    ...unexported.flatMap(({ service, to }) => dormantAccess(to, service, visible)),
-    ...[...affected].flatMap(peer => accessOfPeer(peer, concerned.services, visible)),
+    ...ofRevoked.flat(),
+    ...dormant.flat(),
+    ...ofPeers.flat(),
     ...peers.flatMap(peer => leftoversOf(peer, all)),
     ...(unconfirmed.some(each => each.lacking === 'sidecar') ? reexported.map(staleCallers) : []),
     ...(mayRevoke && envoys.some(each => each.kind === 'sidecar')

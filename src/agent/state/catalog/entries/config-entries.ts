@@ -5,6 +5,7 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import { KeyedMutex } from '../../../../lib/keyed-mutex.ts'
 import { advised, isthmus, plainText } from '../../../../lib/text/advice.ts'
+import { nextSlice } from '../../../../lib/time/slices.ts'
 import { ownPortMark } from '../../../../mesh/acl/defaults-permissions.ts'
 import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
 import { keepClaims, withStandIns } from '../../../../mesh/sharing/claims.ts'
@@ -55,6 +56,9 @@ const saysTcp = { saysTcp: true }
 
 /** Maximum size of the entries in one change of shares. The rest of the transaction is for its conditions and audit records. */
 const maxChangeBytes = storeLimits.maxTxnBytes - 64 * 1024
+
+/** The most entries and rows of exports that one turn of the event loop validates, stores and reports. */
+const maxUnpausedItems = 100
 
 export interface ShareChange {
   before?: ShareEntry
@@ -185,9 +189,12 @@ export class ConfigEntries {
     deletions: readonly EntryDeletion[] = [],
     { isDryRun, revokes }: WriteOptions = {},
   ): Promise<WriteOutcome | undefined> {
+    const pause = pauseFor(given.map(each => each.entry))
+    await pause()
     const writes = this.#checkedWrites(given, given.length + deletions.length > 1)
     const completed = writes.map(({ entry, isComplete }) => keepRestrictions(isComplete ? undefined : this.#storedOf(entry), entry))
     await this.reviewAccess?.(completed, deletions)
+    await pause()
     const [only, other] = [...writes.map(each => each.entry), ...deletions]
     const lock = only && !other ? only.kind : 'exported-services'
     const reviewed = new Set<string>()
@@ -199,6 +206,7 @@ export class ConfigEntries {
         return !plan || isDryRun || plan.revocations.length + unreviewed(plan).length > 0 ? { result: { plan } } : this.#propose(plan)
       })
       if (!plan) return undefined
+      await pause()
       this.#report(plan.ruling)
       const { requested, changes, added, revocations, snapshot } = plan
       const outdated = unreviewed(plan)
@@ -358,6 +366,7 @@ export class ConfigEntries {
       if (!committed.result) return false
       addStep(outcome, step)
       revision = committed.revision
+      await nextSlice()
     }
     return true
   }
@@ -398,7 +407,9 @@ export class ConfigEntries {
     isDryRun = false,
     { alongside, review, intent = ofCommand('lifts') }: Pick<ChangeOptions, 'alongside' | 'intent'> & { review?: ShareReview } = {},
   ): Promise<ShareChange[]> {
-    await this.reviewAccess?.(compute(withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(asWritten))
+    const computed = compute(withRoutes(changeView(this.#tables), this.#tables, this.#datacenter)).map(asWritten)
+    await this.reviewAccess?.(computed)
+    await pauseFor(computed)()
     return this.#changeShares(compute, { isDryRun, alongside, review, intent })
   }
 
@@ -643,6 +654,12 @@ export class ConfigEntries {
  */
 function revocationRank({ kind, name }: EntryChange): number {
   return kind === 'exported-services' ? 0 : name === '*' ? 1 : 2
+}
+
+/** Returns what a write awaits between its phases. Only a large one lets other requests be served there. */
+function pauseFor(entries: readonly ConfigEntry[]): () => Promise<void> | undefined {
+  const items = entries.reduce((sum, each) => sum + (each.kind === 'exported-services' ? each.services.length : 1), 0)
+  return items > maxUnpausedItems ? nextSlice : () => undefined
 }
 
 function addsExport(stored: ItemEntry | undefined, next: ItemEntry | undefined): boolean {

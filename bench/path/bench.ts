@@ -1,7 +1,7 @@
 /** Runs the selected scenarios: starts the processes for each hop, measures in rounds, and stops them. */
 import { messageOf } from '../../src/lib/errors.ts'
 import { scratchDirectory, wholly } from '../machine/scratch.ts'
-import { startBackend } from './backend.ts'
+import { startBackend, type Backend } from './backend.ts'
 import { mintCertificates } from './certificates.ts'
 import { measureMemory } from './memory.ts'
 import { fieldOf, type Wish as FieldWish } from './contenders.ts'
@@ -18,6 +18,10 @@ export interface Wish extends FieldWish {
   memory: boolean
   /** With everything on: see `Ground.production`. */
   isProduction?: boolean
+  /** Replaces the usual app. */
+  startApp?: () => Promise<Backend>
+  /** Leaves out the direct call, which only latencies are compared with. */
+  isCpuOnly?: boolean
   rounds: number
   seconds: number
   /** See `Plan`. */
@@ -33,7 +37,7 @@ const protocols: Partial<Record<Hop, Protocol>> = { grpc: 'grpc', tcp: 'tcp', 'p
 
 export async function benchPath(wish: Wish): Promise<Report> {
   const directory = scratchDirectory()
-  const backend = await startBackend(directory)
+  const backend = await (wish.startApp?.() ?? startBackend(directory))
   try {
     const certificates = await mintCertificates(directory)
     const production = wish.isProduction ? await Records.start(directory) : undefined
@@ -81,6 +85,7 @@ async function benchHop(hop: Hop, scenarios: readonly Scenario[], ground: Ground
   const standings: Standing[] = []
   try {
     for (const contender of field.contenders) {
+      if (wish.isCpuOnly && contender.name === 'direct') continue
       wish.progress(`starting ${contender.name}`)
       try {
         standings.push({ ...contender, pair: await wholly(() => contender.start(ground)) })

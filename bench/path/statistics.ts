@@ -32,6 +32,10 @@ export function summarise(values: readonly number[]): Summary {
   return { median: quantile(values, 0.5), p25: quantile(values, 0.25), p75: quantile(values, 0.75) }
 }
 
+export function geometricMean(values: readonly number[]): number {
+  return Math.exp(values.reduce((sum, each) => sum + Math.log(each), 0) / values.length)
+}
+
 /** The median, and its 95 % interval. */
 export function bootstrap(values: readonly number[], seed = 1): Interval {
   const random = seeded(seed)

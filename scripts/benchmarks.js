@@ -6,7 +6,13 @@ const fleetNeeds = 'linux namespaces sh ip mount nice'
 export const benchmarks = {
   quick: at('quick/main', 'the default: routing decisions and a peered call, in about two minutes', ''),
   production: at('production/main', 'proxies and agents with everything on, beside nginx, HAProxy, Envoy and Consul', 'linux etcd'),
-  breadth: at('breadth/main', 'each operation of an agent and each kind of call, beside Consul and Envoy, worst first', 'linux bash'),
+  breadth: {
+    commands: ['dist/bench/operations/main.js', 'dist/bench/path/calls/main.js'],
+    what: '`operations` and then `calls`',
+    needs: 'linux bash',
+  },
+  operations: at('operations/main', 'CPU of each request, command and UI view of an agent, beside Consul, worst first', 'linux bash'),
+  calls: at('path/calls/main', 'CPU of a sidecar pair for 14 kinds of call, beside Envoy, worst first'),
   path: at('path/main', 'CPU per request or connection of a sidecar pair, beside other proxies'),
   latency: {
     // The load generator runs in this process, so its own garbage collections must be rare.

@@ -3,7 +3,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { cpuMicros } from '../machine/process.ts'
 import { quantile } from '../path/statistics.ts'
 import type { Lab } from './lab.ts'
-import { type Operation, resolverOf } from './operations.ts'
+import { type Operation, resolverOf } from './list.ts'
 
 export interface Cost {
   cpuMs: number

@@ -1,4 +1,4 @@
-/** `npm run bench -- breadth`: times each operation of an agent and each kind of call, beside Consul or Envoy, and prints the worst gaps first. */
+/** `npm run bench -- operations`: times each operation of an agent beside Consul, and prints the worst gaps first. */
 import { join } from 'node:path'
 import { Command } from 'commander'
 import { consulBin } from '../../test/interop/consul-process.ts'
@@ -8,9 +8,9 @@ import { progress } from '../machine/progress.ts'
 import { aligned, missingLine, short } from '../path/table.ts'
 import { Lab } from './lab.ts'
 import { measure } from './measure.ts'
-import { operations } from './operations.ts'
+import { operations } from './list.ts'
 
-const flags = new Command('npm run bench -- breadth')
+const flags = new Command('npm run bench -- operations')
   .option('--services <counts>', 'the numbers of shared services', text => text.split(',').map(Number), [200, 2000])
   .option('--only <pattern>', 'a regular expression for the names of the rows', text => new RegExp(text))
   .option('--rounds <count>', 'the measured rounds of each operation', Number, 5)

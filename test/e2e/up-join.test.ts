@@ -1,4 +1,5 @@
 // A vendor with two hosts of `isthmus up`, and its customer: docs/add-hosts.md#make-a-host-of-up-redundant.
+import { randomBytes } from 'node:crypto'
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
@@ -202,6 +203,8 @@ await t.test('isthmus up --join', { skip: needsMachines(), timeout: 900_000 }, a
       .split('## Grow hosts of `up` to three servers')[1]!
       .replaceAll('https:', 'http:')
       .replaceAll(/.*_file .*\n/g, '')
+      // The page adds this line with `isthmus keygen`.
+      .replace('store {', `encrypt = "${randomBytes(32).toString('base64')}"\nstore {`)
     const copyFromPage = (name: string, directory: string) =>
       writeFileSync(join(directory, name), page.split(`# ${name}\n`)[1]!.split('```')[0]!)
 

@@ -26,8 +26,7 @@ export class ByteQueue {
       let block = this.blocks.at(-1)
       if (block === undefined || this.filled === block.length) {
         const next = block === undefined ? this.firstBlock : Math.min(2 * block.length, largestBlock)
-        // A block from Node's pool would keep the pool's whole slab.
-        block = Buffer.allocUnsafeSlow(Math.max(next, Math.min(length - at, largestBlock)))
+        block = this.allocate(Math.max(next, Math.min(length - at, largestBlock)))
         this.blocks.push(block)
         this.filled = 0
       }
@@ -38,7 +37,7 @@ export class ByteQueue {
     }
   }
 
-  /** The first contiguous bytes; empty if there are none. They are never overwritten. */
+  /** The first contiguous bytes; empty if there are none. Only a `PooledByteQueue` ever overwrites them. */
   first(): Buffer {
     const block = this.blocks[0]
     return block === undefined ? none : block.subarray(this.taken, this.blocks.length === 1 ? this.filled : block.length)
@@ -52,6 +51,7 @@ export class ByteQueue {
     if (block === undefined || (this.taken < block.length && this.length > 0)) return
     this.blocks.shift()
     this.taken = 0
+    this.release(block)
   }
 
   /** All bytes, in contiguous pieces. */
@@ -62,6 +62,30 @@ export class ByteQueue {
 
   clear(): void {
     this.length = this.taken = this.filled = this.blocks.length = 0
+  }
+
+  protected allocate(bytes: number): Buffer {
+    // A block from Node's pool would keep the pool's whole slab.
+    return Buffer.allocUnsafeSlow(bytes)
+  }
+
+  protected release(_block: Buffer): void {}
+}
+
+const freeBlocks: Buffer[] = []
+const maxFreeBlocks = (8 * 1024 * 1024) / largestBlock
+
+/**
+ * A queue that reuses its large blocks, because new ones would cause frequent full garbage collections. Its reader must copy bytes before
+ * it drops them: afterwards, they may be those of another call.
+ */
+export class PooledByteQueue extends ByteQueue {
+  protected override allocate(bytes: number): Buffer {
+    return (bytes === largestBlock ? freeBlocks.pop() : undefined) ?? super.allocate(bytes)
+  }
+
+  protected override release(block: Buffer): void {
+    if (block.length === largestBlock && freeBlocks.length < maxFreeBlocks) freeBlocks.push(block)
   }
 }
 

@@ -1,7 +1,7 @@
 /** Byte queues compared with a plain Buffer that is concatenated again each time, and their memory use. */
 import assert from 'node:assert/strict'
 import t from 'tap'
-import { ByteQueue } from '../../../src/proxy/io/byte-queue.ts'
+import { ByteQueue, PooledByteQueue } from '../../../src/proxy/io/byte-queue.ts'
 import * as fc from '../../support/fast-check.ts'
 
 const deep = process.env['ISTHMUS_DEEP'] === '1'
@@ -20,8 +20,8 @@ t.test('what is put in comes out, in order and once, however it is taken', async
     { weight: 1, arbitrary: fc.constantFrom('all' as const, 'clear' as const) },
   )
   await fc.assert(
-    fc.property(fc.array(step, { maxLength: 60 }), steps => {
-      const queue = new ByteQueue()
+    fc.property(fc.constantFrom(ByteQueue, PooledByteQueue), fc.array(step, { maxLength: 60 }), (Queue, steps) => {
+      const queue = new Queue()
       let model = Buffer.alloc(0)
       let next = 0
       const drop = (length: number) => {
@@ -66,6 +66,19 @@ t.test('many tiny pieces cost no more than twice their bytes and a block', async
   t.equal(queue.length, 100_000)
   while (queue.length > 0) queue.drop(queue.first().length)
   t.equal(costOf(queue), 0, 'an empty one has none')
+})
+
+t.test('only a pooled queue passes a block on, and only after its last byte', async t => {
+  const filled = (queue: ByteQueue) => (queue.push(Buffer.alloc(largestBlock)), queue)
+  const nextMemory = () => filled(new PooledByteQueue()).first().buffer
+  const [plain, pooled] = [filled(new ByteQueue()), filled(new PooledByteQueue())]
+  const [ofPlain, ofPooled] = [plain.first().buffer, pooled.first().buffer]
+  plain.drop(largestBlock)
+  t.not(nextMemory(), ofPlain, 'a plain queue never does')
+  pooled.drop(largestBlock - 1)
+  t.not(nextMemory(), ofPooled, 'a block with a byte left is kept')
+  pooled.drop(1)
+  t.equal(nextMemory(), ofPooled, 'an empty block is reused')
 })
 
 t.test('a piece of a large read does not keep the read', async t => {

@@ -3,7 +3,7 @@
  * only for bytes that the owner has consumed. A slow owner therefore buffers at most one window. `closed` is called exactly once, and
  * nothing after it.
  */
-import { ByteQueue } from '../../io/byte-queue.ts'
+import { PooledByteQueue } from '../../io/byte-queue.ts'
 import { StreamWindow } from '../../link/stream-window.ts'
 import { errorCode, max31, minFrameSize } from './frames.ts'
 import type { Head, Http2Session } from './session.ts'
@@ -47,7 +47,7 @@ export class Http2Stream {
   private expected = -1
   private received = 0
   /** Bytes that wait for a send window, and whether the end of the stream or trailers follow them. */
-  private unsent: ByteQueue | undefined
+  private unsent: PooledByteQueue | undefined
   private endsBehind = false
   private trailers: { fields: readonly string[]; sensitive: ReadonlySet<string> | undefined } | undefined
   private isStopped = false
@@ -84,7 +84,7 @@ export class Http2Stream {
       return length
     }
     if (room > 0) this.write(bytes, 0, room, false)
-    this.unsent = new ByteQueue()
+    this.unsent = new PooledByteQueue()
     this.unsent.push(bytes.subarray(room))
     this.session.sending.unsent += length - room
     this.endsBehind = end

@@ -1,5 +1,5 @@
 /**
- * Writes to a stream, one buffer at a time, and to a TLS socket without the cost of Node's streams. A second write in flight on a TLS handle aborts
+ * Writes to a stream, one buffer at a time, and to a TCP or TLS socket without the cost of Node's streams. A second write in flight on a TLS handle aborts
  * the process. Therefore any other write or `end` on the socket waits for the direct write, and ends direct writing.
  */
 import type { Duplex } from 'node:stream'
@@ -10,7 +10,10 @@ export class DirectWriter {
   private readonly socket: Duplex
   private readonly written: () => void
   private handle: StreamHandle | undefined
-  /** Two write requests that alternate, because Node releases a request only after its callback, which may start the next write. */
+  /**
+   * Two write requests that alternate, because Node releases a request only after its callback, which may start further writes. A write
+   * that completes at once has no callback, and must not take a turn.
+   */
   private readonly requests: WriteRequest[] = []
   private turn = 0
   private isWriting = false
@@ -26,8 +29,9 @@ export class DirectWriter {
     const { socket, handle } = this
     if (handle === undefined || socket.destroyed) return void socket.write(bytes, this.streamWritten)
     this.isWriting = true
-    const status = handle.writeBuffer(this.requests[(this.turn ^= 1)]!, bytes)
+    const status = handle.writeBuffer(this.requests[this.turn]!, bytes)
     if (status < 0 || streamBinding!.streamBaseState[streamBinding!.kLastWriteWasAsync] === 0) process.nextTick(this.handleWritten, status)
+    else this.turn ^= 1
   }
 
   private readonly streamWritten = (error?: Error | null): void => {
@@ -48,7 +52,8 @@ export class DirectWriter {
   private takeHandle(): void {
     const { socket } = this
     const handle = streamHandleOf(socket)
-    if (!streamBinding || handle?._parent?.constructor.name !== 'TCP' || !socket.writable || socket.writableLength > 0) return
+    if (!streamBinding || !handle || (handle._parent ?? handle).constructor.name !== 'TCP' || !socket.writable || socket.writableLength > 0)
+      return
     this.handle = handle
     while (this.requests.length < 2) this.requests.push(Object.assign(new streamBinding.WriteWrap(), { oncomplete: this.handleWritten }))
     // A stream has only one of these calls outstanding, so one `waiting` slot is enough.

@@ -2,6 +2,7 @@
  * Splits received bytes into frames. DATA is passed on as it arrives, other frames when they are complete. At most one incomplete frame
  * is buffered, after its length was checked.
  */
+import { slice } from '../../../lib/node-internals/read-buffer.ts'
 import { errorCode, flag, frame, headerBytes, minFrameSize, preface, readNumber31 } from './frames.ts'
 
 export interface FrameSink {
@@ -74,7 +75,7 @@ export class FrameReader {
     }
     const size = Math.min(this.left, there)
     this.left -= size
-    this.sink.dataPart(chunk.subarray(at, at + size), this.left === 0)
+    this.sink.dataPart(slice(chunk, at, at + size), this.left === 0)
     return at + size
   }
 

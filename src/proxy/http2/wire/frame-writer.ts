@@ -72,7 +72,8 @@ export class FrameWriter extends FrameBatcher {
       const endFlag = last && at + size === end ? flag.endStream : 0
       const batch = this.batchFor(headerBytes + size)
       writeHeader(batch.bytes, batch.length, size, frame.data, endFlag, streamId)
-      bytes.copy(batch.bytes, batch.length + headerBytes, at, at + size)
+      if (size === bytes.length) batch.bytes.set(bytes, batch.length + headerBytes)
+      else bytes.copy(batch.bytes, batch.length + headerBytes, at, at + size)
       this.filled(batch, headerBytes + size, endFlag)
       at += size
     } while (at < end)

@@ -7,7 +7,7 @@ import type { Duplex } from 'node:stream'
 import { ChurnMap } from '../../../lib/collections/churn.ts'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
 import { TokenBucket } from '../../../lib/time/token-bucket.ts'
-import type { SharedBufferReader } from '../../../lib/node-internals/read-buffer.ts'
+import { readDirectly } from '../../../lib/node-internals/socket-reads.ts'
 import { ProofChannel } from '../../io/proof-channel.ts'
 import { readUint32 } from '../../io/uint32.ts'
 import { chargeSession, type BufferAccount } from '../../io/buffer-budget.ts'
@@ -119,9 +119,7 @@ export class Http2Session implements FrameSink {
     this.tuner = new WindowTuner(this.link, (id, increment) => this.sendWindowUpdate(id, increment), this.account)
     this.receiving = new ReceiveWindow(limits, this.tuner, this.account)
     this.reader = new FrameReader(this, role === 'server')
-    const reader: Duplex & SharedBufferReader = socket
-    reader.acceptsSharedBuffer = true
-    socket.on('data', (chunk: Buffer) => this.read(chunk))
+    readDirectly(socket, chunk => this.read(chunk))
     socket.on('end', () => {
       this.connectionEnded()
       socket.destroy()

@@ -44,23 +44,18 @@ class BlockWrites {
 
 export class WriteCoalescer {
   private readonly stream: Written
-  private readonly coalesces: boolean
-  private readonly minBytes: number
   private block: BlockWrites | undefined
   private corked = false
 
-  /** `coalesces`: pieces of at least `minBytes` wait for others of the same turn. */
-  constructor(stream: Written, coalesces = true, minBytes = 0) {
+  constructor(stream: Written) {
     this.stream = stream
-    this.coalesces = coalesces
-    this.minBytes = minBytes
   }
 
-  /** Writes a piece of the body. If it returns false, the caller must wait for `drain`. */
-  write(bytes: Buffer): boolean {
+  /** Writes a piece of the body. If it returns false, the caller must wait for `drain`. `mayWait`: more is likely to follow in this turn. */
+  write(bytes: Buffer, mayWait = true): boolean {
     const { stream } = this
     if (stream.coalesces === true) return stream.write(bytes)
-    if (this.coalesces && !this.corked && bytes.length >= this.minBytes && bytes.length < blockBytes) {
+    if (mayWait && !this.corked && bytes.length < blockBytes) {
       this.corked = true
       stream.cork()
       setImmediate(this.flush)

@@ -1,6 +1,7 @@
 /**
  * Resizes the receive windows of a connection's streams once per round trip, and paces their updates. It keeps a ping outstanding for as long as
- * any of them is being read. On a short link the initial windows cover the bandwidth-delay product, and it does nothing.
+ * any of them is being read. On a short link the initial windows cover the bandwidth-delay product, and it does nothing: larger
+ * ones would save some CPU, but small calls would wait behind more bytes of a transfer.
  */
 import type { Timer } from '../../lib/clock.ts'
 import type { LinkMonitor } from './link-monitor.ts'

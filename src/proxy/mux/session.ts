@@ -68,6 +68,8 @@ export class MuxSession implements Watched, BufferingSession {
   onFence: ((first: number, second: number) => void) | undefined
   /** A fence reply is the number of a request, not the id of a stream. */
   fencesRequests = false
+  /** The longest payload that was sent or received at once, since the owner last reset this. */
+  longestDataBytes = 0
   /** Requests that the client has begun, or that the server has received before a fence. */
   private requests = 0
   private lastAcceptedId = 0
@@ -257,7 +259,7 @@ export class MuxSession implements Watched, BufferingSession {
   // Called by streams.
 
   sendData(stream: MuxStream, data: string | Buffer, start: number, end: number): void {
-    this.link.idleMs = 0
+    this.noteData(end - start)
     if (!this.closed) this.writer.data(this.flagsOf(stream), stream.id, data, start, end)
   }
 
@@ -274,6 +276,10 @@ export class MuxSession implements Watched, BufferingSession {
   /** Resets a stream. No frame is sent if the other side does not know the stream yet. */
   reset(stream: MuxStream): void {
     if ((stream.firstFlags & flag.syn) === 0) this.control(frame.window, flag.rst, stream.id, 0)
+  }
+
+  isWithinFrameOf(stream: MuxStream): boolean {
+    return this.current === stream && this.dataLeft > 0
   }
 
   awaitDrain(stream: MuxStream): void {
@@ -333,6 +339,11 @@ export class MuxSession implements Watched, BufferingSession {
    */
   private get hasInFlight(): boolean {
     return this.streams.size > 0 || this.deliveredEnds < this.sentEnds
+  }
+
+  private noteData(bytes: number): void {
+    this.link.idleMs = 0
+    if (bytes > this.longestDataBytes) this.longestDataBytes = bytes
   }
 
   private flagsOf(stream: MuxStream): number {
@@ -435,7 +446,7 @@ export class MuxSession implements Watched, BufferingSession {
     if ((length === 0 || resets) && !this.allowIdleFrame()) return
     const stream = this.streamOf(flags, streamId)
     if (this.closed) return
-    this.link.idleMs = 0
+    this.noteData(length)
     this.dataLeft = length
     this.endsCurrent = (flags & flag.fin) !== 0
     if (stream === undefined) return

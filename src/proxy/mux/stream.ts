@@ -88,6 +88,11 @@ export class MuxStream extends EventEmitter implements ByteStream {
     return this.received.length
   }
 
+  /** True while `data` is emitted for a part of a frame or of the queued bytes, other than the last. */
+  get expectsMore(): boolean {
+    return this.received.length > 0 || this.session.isWithinFrameOf(this)
+  }
+
   get isReaderStalled(): boolean {
     return this.paused && (this.bytesRead > 0 || this.received.length > 0)
   }

@@ -20,11 +20,6 @@ import { TunnelBuffers } from './tunnel-buffers.ts'
  * written for `quietMs`, but at most for `limitMs` after a side broke.
  */
 const linger = { quietMs: 250, limitMs: 5000 } as const
-/**
- * On a multiplexed stream, a chunk smaller than this is most likely a whole message, so it is written at once instead of waiting
- * for more.
- */
-const transferPieceBytes = 4096
 const noBytes = Buffer.alloc(0)
 
 export interface Tunnel {
@@ -90,9 +85,7 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
     const reader: ByteStream & SharedBufferReader = side
     reader.acceptsSharedBuffer = true
     resetOnCrash(side)
-    // Only TLS sockets and the streams that they carry deliver several pieces in one turn of the event loop.
-    const isStream = side instanceof MuxStream
-    const writer = new WriteCoalescer(other, isStream || side instanceof TLSSocket, isStream ? transferPieceBytes : 0)
+    const writer = new WriteCoalescer(other)
     let screen = side === left ? options.screen : undefined
     let pacing: NodeJS.Timeout | undefined
     const paced = () => {
@@ -105,7 +98,8 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
       if (verdict === 'refuse') return close(undefined)
       if (verdict === 'pass') screen = undefined
       lastMs = performance.now()
-      if (!writer.write(bytes)) {
+      // Only TLS sockets and the streams that they carry deliver several pieces in one turn of the event loop.
+      if (!writer.write(bytes, side instanceof MuxStream ? side.expectsMore : side instanceof TLSSocket)) {
         side.pause()
         buffers?.account.queued(bytes.length)
       }

@@ -22,8 +22,12 @@ export const acceptanceLimits = {
   lateRtts: 2,
 }
 
-/** A TCP connection that moves `bytes` between two checks is a transfer. New connections avoid its session for `lastsMs`. */
-export const transferLimits = { bytes: 32 * 1024, lastsMs: 2000 } as const
+/**
+ * A TCP connection that moves `bytes` between two checks is a transfer. New connections avoid its session for `lastsMs`. On a short link,
+ * the session must also have carried `frameBytes` at once. A sender that waits for its window does that, because its bytes accumulate
+ * meanwhile. Connections that exchange smaller messages are cheaper on one session, where they share TLS records.
+ */
+export const transferLimits = { bytes: 32 * 1024, frameBytes: 16 * 1024, lastsMs: 2000 } as const
 
 interface OtherPaths {
   siblings: SiblingConnections
@@ -116,9 +120,12 @@ export class TcpSession extends PooledSession<TcpLease> {
   }
 
   private findTransfer(nowMs: number): void {
+    const { session } = this
+    const mayQueue = session.tuner.isLongLink || session.longestDataBytes >= transferLimits.frameBytes
+    session.longestDataBytes = 0
     for (const lease of this.leases) {
       const bytes = lease.stream.bytesRead + lease.stream.bytesWritten
-      if (bytes - lease.checkedBytes >= transferLimits.bytes) this.transferAtMs = nowMs
+      if (mayQueue && bytes - lease.checkedBytes >= transferLimits.bytes) this.transferAtMs = nowMs
       lease.checkedBytes = bytes
     }
     this.hasTransfer = nowMs - this.transferAtMs < transferLimits.lastsMs

@@ -27,7 +27,7 @@ for (const gathers of [true, false])
   t.test(`lent bytes arrive whole and in order, beside texts and through a slow reader (gathers: ${gathers})`, async t => {
     const { near, far, close } = await pair()
     t.teardown(close)
-    const writer = new WriteCoalescer(near, gathers)
+    const writer = new WriteCoalescer(near)
     const heard: Buffer[] = []
     far.on('data', (chunk: Buffer) => {
       heard.push(chunk)
@@ -43,7 +43,7 @@ for (const gathers of [true, false])
         const piece = pattern(at, size)
         at += size
         piece.copy(lent)
-        const more = writer.write(lent.subarray(0, size))
+        const more = writer.write(lent.subarray(0, size), gathers)
         // The lender overwrites the buffer.
         lent.fill(0)
         sent.push(piece)

@@ -11,6 +11,7 @@ import { gatewayPoolLimits, poolLimits } from '../../../src/proxy/upstream/pool-
 import { TcpSession, transferLimits, type TcpLease } from '../../../src/proxy/upstream/tcp-session.ts'
 import { FakeClock, settle } from '../../support/fake-clock.ts'
 import { endpointAt } from '../../support/scenes/proxy-scene.ts'
+import { ack, data } from '../mux/wire.ts'
 
 const endpoint = endpointAt(1)
 const newSocket = () => new Duplex({ read() {}, write: (_bytes, _encoding, done) => done() }) as Socket
@@ -64,6 +65,24 @@ t.test('small messages on many connections open no session', async t => {
   for (let i = 0; i < 20; i++) pool.takeForTunnel(endpoint, 1)!.stream.write(Buffer.alloc(transferLimits.bytes / 4))
   await clock.advance(1000)
   t.equal(dial.calls.length, 0)
+})
+
+t.test('a connection that is busy with small messages is a transfer only on a long link', async t => {
+  for (const isLongLink of [false, true]) {
+    const { clock, first, dial } = start(t)
+    first.stream.session.tuner.isLongLink = isLongLink
+    for (let i = 0; i < 16; i++) first.stream.write(Buffer.alloc(transferLimits.frameBytes / 2))
+    await clock.advance(1000)
+    t.equal(dial.calls.length, isLongLink ? 1 : 0, isLongLink ? 'a long link gets a spare session' : 'a short link does not')
+  }
+})
+
+t.test('a download is a transfer on a short link', async t => {
+  const { clock, first, dial } = start(t)
+  first.stream.resume().session.socket.push(data(ack, first.stream.id, Buffer.alloc(transferLimits.bytes)))
+  await settle()
+  await clock.advance(1000)
+  t.equal(dial.calls.length, 1, 'a spare session is opened')
 })
 
 t.test('an idle pool replaces a session whose ping is late, unless a new one would take the same path', async t => {

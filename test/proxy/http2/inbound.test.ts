@@ -9,7 +9,7 @@ import { noTlsLimits } from '../../../src/mesh/config/mesh-tls.ts'
 import { planWait } from '../../../src/proxy/inbound/inbound-authorizer.ts'
 import { setLimits } from '../../support/limits.ts'
 import { apiId, source, until, webId, westDomain, westGatewayId } from '../../support/scenes/proxy-scene.ts'
-import { ask, startApp, startHttp2Scene } from './scene.ts'
+import { ask, openSession, startApp, startHttp2Scene } from './scene.ts'
 
 t.test('the door', async t => {
   const seen: IncomingHttpHeaders[] = []
@@ -165,4 +165,21 @@ t.test('the door', async t => {
     await second
     t.pass('both ended')
   })
+})
+
+t.test('the calls of one caller are spread over several connections, which may lead to several processes of the app', async t => {
+  const connections = new Set<unknown>()
+  const app = await startApp(stream => {
+    connections.add(stream.session)
+    stream.respond({ ':status': 200 }, { endStream: true })
+  })
+  const scene = await startHttp2Scene(app.port)
+  const session = openSession(scene.port)
+  t.teardown(async () => {
+    session.destroy()
+    await scene.close()
+    app.close()
+  })
+  for (let i = 0; i < 200 && connections.size < 2; i++) await Promise.all([ask(session, { ':path': '/' }), ask(session, { ':path': '/' })])
+  t.ok(connections.size >= 2, `the app got calls on ${connections.size} connections`)
 })

@@ -289,7 +289,8 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
     this.watchStream()
     const shareEnd = this.upstream?.plan.resource.shareEnd
     if (shareEnd !== undefined && head.status === 403) head.append('x-isthmus-share', shareEnd)
-    const [{ route }, { split }] = [this.routed!, this.leg!]
+    const { route } = this.routed!
+    const { split } = this.leg!
     if (this.askedHost !== undefined) restoreHost(head, hostOfRoute(route, split)!, this.askedHost)
     if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head, this.client.address)
     if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head, this.client.address)

@@ -90,6 +90,8 @@ export class Lab {
     const { names } = this
     const token = (await this.ask('west', 'POST', 'peering/token', { PeerName: 'east' })) as object
     await this.ask('east', 'POST', 'peering/establish', { PeerName: 'west', ...token })
+    const isActive = async () => ((await this.ask('east', 'GET', 'peering/west')) as { State: string }).State === 'ACTIVE'
+    await until('the peering is active', isActive)
     await this.register({ Kind: 'mesh-gateway', Service: 'mesh-gateway', Port: 8443 })
     await forEachOf(names.length, async at => {
       const name = names[at]!
@@ -100,10 +102,7 @@ export class Lab {
       await this.write(intentionsOf(name, 'web'))
     })
     await this.write(exportsOf(names))
-    const hasAll = async () => {
-      const imported = (await this.ask('east', 'GET', 'catalog/services?peer=west')) as object
-      return names.every(name => name in imported)
-    }
-    await until('east has imported all services', hasAll, timeoutMs, 500)
+    const isImported = (name: string) => async () => ((await this.ask('east', 'GET', `health/service/${name}?peer=west`)) as []).length > 0
+    await forEachOf(names.length, at => until(`east has imported ${names[at]}`, isImported(names[at]!), timeoutMs, 500))
   }
 }

@@ -88,7 +88,8 @@ export const operations: Operation[] = [
   get('read a peering', 'east', 'peering/west', { goalMs: 1 }),
   get('list the peerings', 'west', 'peerings'),
   get('list the services', 'west', 'catalog/services', { prepare }),
-  get("list a peer's services", 'east', 'catalog/services?peer=west'),
+  // Consul 1.16 ignores the peer of this request.
+  get("list a peer's services", 'east', 'catalog/services?peer=west', { isOurs: true }),
   get("health of a peer's service", 'east', 'health/service/s0?peer=west'),
   get('list the intentions', 'west', 'connect/intentions', { prepare }),
   get('list the entries of a kind', 'west', 'config/service-intentions', { prepare }),

@@ -13,9 +13,6 @@ const busy = { fromUtilization: 0.25, maxUtilization: 0.5, excessSeconds: 0.75 }
 export function tuneOptimizer(): void {
   // Loop peeling and Maglev's inlining lengthen the bursts, for code that is hardly faster.
   if (mayTune(/inlin|peeling/)) v8().setFlagsFromString('--no-turbo-loop-peeling --no-maglev-inlining')
-  // By default, Maglev waits for 500 calls after a function has last seen a new type, so a new proxy runs slow code for longer.
-  if (hasMaglev && mayTune(/invocation/))
-    v8().setFlagsFromString('--invocation-count-for-maglev=200 --minimum-invocations-after-ic-update=50')
   if (hasMaglev && mayTune(/turbofan|turbo.filter|maglev/)) postponeTurboFan()
 }
 

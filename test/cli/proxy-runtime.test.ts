@@ -43,7 +43,7 @@ const ready = `require('node:diagnostics_channel').channel('${String(readyChanne
 /** Prints the optimizer's flags as they are set. */
 const printFlags = `${quickTime(20_000)}
   const v8 = require('node:v8'), { setFlagsFromString } = v8
-  v8.setFlagsFromString = flags => (/heap|gc|filter|invocation/.test(flags) || console.log(flags), setFlagsFromString(flags))`
+  v8.setFlagsFromString = flags => (/heap|gc|filter/.test(flags) || console.log(flags), setFlagsFromString(flags))`
 
 t.test('a proxy collects before it loads, and not while its heap fills', async t => {
   const { run } = install(allocate)
@@ -113,18 +113,6 @@ t.test("the optimizer's jobs are shortened, unless the user's flag decides", asy
   t.equal(stderr, '', 'V8 knows every flag')
   t.equal((await output(['sidecar'], '--turbo-loop-peeling')).stdout, '', "the user's flag for peeling")
   t.equal((await output(['sidecar'], '--turbo-inlining')).stdout, '', "the user's flag for inlining")
-})
-
-t.test("Maglev compiles early, unless the user's flag decides", async t => {
-  const script = `${ready}
-    await new Promise(resolve => setTimeout(resolve))
-    const hot = each => each + 1
-    Array(350).fill(1).map(hot)
-    console.log(eval('%ActiveTierIsMaglev(hot)'))`
-  const isCompiled = async (...flags: string[]) =>
-    (await install(script).output(['sidecar'], '--allow-natives-syntax', '--no-concurrent-recompilation', ...flags)).stdout
-  t.equal(await isCompiled(), 'true\n', 'by default')
-  t.equal(await isCompiled('--invocation-count-for-maglev=1000'), 'false\n', "with the user's flag")
 })
 
 const hasSnapshot = Reflect.get(process.config.variables, 'node_use_node_snapshot') === true

@@ -206,6 +206,28 @@ t.test('whatif finds a denial among many services, and fails if it cannot test e
   }
 })
 
+t.test('whatif tests a partner only with its own paths, and with those of the wildcard that replaces them', async t => {
+  const agent = await agentWithHttp()
+  t.teardown(() => agent.close())
+  const cli = against(agent.url)
+  const allowing = (Name: string, Peer: string, PathExact: string) => ({
+    Name,
+    Peer,
+    Permissions: [{ Action: 'allow', HTTP: { PathExact } }],
+  })
+  const sources = Array.from({ length: 300 }, (_, at) => allowing('web', `c${at}`, `/c${at}`))
+  const entry = (Sources: object[]) =>
+    JSON.stringify({ Kind: 'service-intentions', Name: 'api', Sources: [...Sources, allowing('*', 'c0', '/all')] })
+  const Services = [{ Name: 'api', Consumers: sources.map(({ Peer }) => ({ Peer })) }]
+  await cli(['config', 'write', '-'], JSON.stringify({ Kind: 'exported-services', Name: 'default', Services }))
+  await cli(['config', 'write', '-'], JSON.stringify({ Kind: 'service-defaults', Name: 'api', Protocol: 'http' }))
+  t.match(await cli(['config', 'write', '-'], entry(sources)), { code: 0 }, 'the intentions are stored')
+  const { code, stdout } = await cli(['whatif', '--format', 'json', '-'], entry(sources.slice(1)))
+  t.equal(code, 0, 'the result is complete')
+  const changed = (JSON.parse(stdout) as Record<string, string>[]).map(each => `${each['Source']} ${each['Request']}`)
+  t.same(changed.filter(each => /\/(?:all|c0)$/.test(each)).sort(), ['web@c0 GET /all', 'web@c0 GET /c0'])
+})
+
 t.test('whatif fails if it finds no change and could not test a rule', async t => {
   const agent = await agentWithHttp()
   t.teardown(() => agent.close())

@@ -4,7 +4,7 @@
  * how the sets differ. A regex for which no example could be generated is reported, so that "no difference found" is not mistaken for
  * "equal".
  */
-import type { JwtRequirement, Permission } from '../config/intention-entry.ts'
+import type { IntentionSource, JwtRequirement, Permission } from '../config/intention-entry.ts'
 import type { PermissionHeader } from '../config/entry-members.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
 import { importCalls } from './import-cases.ts'
@@ -12,7 +12,7 @@ import type { CallEnds } from './outcome.ts'
 import { compileRegex } from '../match/header-match.ts'
 import type { Claims } from '../authorization/jwt.ts'
 import type { RouteMatch } from '../config/routing-entry.ts'
-import { nameKey, shown } from '../names/service-name.ts'
+import { isSameName, nameKey, shown } from '../names/service-name.ts'
 import { namesByConsumer } from '../routing/exported.ts'
 import type { ServiceName } from './why-report.ts'
 
@@ -68,11 +68,11 @@ export function* boundaryCases(sets: readonly EntrySet[], services: readonly str
     const reached = sets.flatMap(set => [...reachedFrom(set, service).names])
     if (scope?.names && !reached.some(name => scope.names!.has(nameKey(name)))) continue
     const sources = scope ? sourcesOf(sets, scope.callersOf(service), [...reached, '*']) : all
-    const requests = requestsOf(rulesOf(sets, service), unsampled)
-    cut ||= requests.length > boundaryLimits.requestsPerName
     for (const source of sources) {
       if (source.service === service && source.peer === '' && !source.partition) continue
       yield
+      const requests = requestsOf(rulesOf(sets, service, source), unsampled)
+      cut ||= requests.length > boundaryLimits.requestsPerName
       if (scope?.calls?.length) covered.add(keyOf({ source, destination: { service, peer: '' } }))
       for (const request of requests.slice(0, boundaryLimits.requestsPerName)) {
         if (cases.length >= (scope?.maxCases ?? boundaryLimits.cases)) return { cases, unsampled: [...unsampled], cut: true }
@@ -85,7 +85,7 @@ export function* boundaryCases(sets: readonly EntrySet[], services: readonly str
     if (covered.size === covered.add(keyOf(call)).size) continue
     yield
     const { service, peer, partition } = call.destination
-    for (const request of requestsOf(peer || partition ? [] : rulesOf(sets, service), unsampled)) {
+    for (const request of requestsOf(peer || partition ? [] : rulesOf(sets, service, call.source), unsampled)) {
       if (cases.length >= (scope?.maxCases ?? boundaryLimits.cases)) return { cases, unsampled: [...unsampled], cut: true }
       cases.push({ ...call, ...request })
     }
@@ -129,15 +129,20 @@ function sourcesOf(sets: readonly EntrySet[], services: readonly string[], desti
   return [...found.values()]
 }
 
-/** All rules that can apply to requests for a name: its routes, and the intentions of every possible target. */
-export function rulesOf(sets: readonly EntrySet[], name: string): Rule[] {
+/**
+ * All rules that can apply to requests for a name: its routes, and the intentions of every possible target. With `caller`, the permissions
+ * of other callers are left out, or the cases would grow with the square of the partners that have paths of their own.
+ */
+export function rulesOf(sets: readonly EntrySet[], name: string, caller?: ServiceName): Rule[] {
+  const mayApply = ({ name: named, peer = '' }: IntentionSource) =>
+    !caller || (peer === caller.peer && (named === '*' || isSameName(named, caller.service)))
   return sets.flatMap(set => {
     const { names, rewrites } = reachedFrom(set, name)
     const routes = [...names].flatMap(each => set.router(each)?.routes ?? [])
     const intentions = [...names, '*'].flatMap(each => {
       const entry = set.get('service-intentions', each)
       if (entry === undefined) return []
-      const permissions = entry.sources.flatMap(source => source.permissions ?? [])
+      const permissions = entry.sources.filter(mayApply).flatMap(source => source.permissions ?? [])
       return [...(entry.jwt ? [{ jwt: entry.jwt }] : []), ...permissions.map(ruleOf)]
     })
     // Intentions see the rewritten path, not the one that the caller sent.

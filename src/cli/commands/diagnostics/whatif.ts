@@ -52,7 +52,10 @@ export function registerWhatif(program: Command, context: CliContext): void {
       if (!isInconclusive) say(context, JSON.stringify(found.changed.map(changeView)))
       for (const warning of [...gapsOf(found), ...warnings]) context.stderr.write(`Warning: ${warning}\n`)
     } else say(context, [changeText(found), ...warnings].join('\n'))
-    if (found.cut) throw new UserError('The result is incomplete, so other calls may change too. Preview fewer entries at a time.')
+    if (found.cut)
+      throw new UserError(
+        'The result is incomplete, so other calls may change too. Preview a smaller change, or use "config write --dry-run".',
+      )
     if (isInconclusive) throw new UserError('The result is incomplete, so calls that were not tested may change.')
   })
   withFormat(command).argument(

@@ -153,7 +153,9 @@ export class Execution {
 }
 
 function claimsOf(step: Step): Claims {
-  return { claimedFile: step.file, claimedLifetime: step.kind === 'share' ? step.item.ttl : undefined }
+  if (step.kind !== 'share') return { claimedFile: step.file }
+  // A new app is added in the step of its first share, which another file may list.
+  return { claimedFile: step.isOpen ? step.file : step.item.file, claimedLifetime: step.item.ttl }
 }
 
 /** Returns a function that resets an item in these parts of the record to its present state. */

@@ -55,7 +55,7 @@ await tell(import.meta.dirname, async data => {
   console.log('1. three clusters have the same files, and api runs only in east')
 
   await isthmus(at('east'), 'intention', 'create', 'debug', 'api')
-  assert.match(await ci('drift', 2), /Would be refused: debug /)
+  assert.match(await ci('drift', 2), /Calls would be refused: debug /)
   console.log('2. the drift job finds an intention that was added by hand')
 
   rmSync(join(data, 'mesh', 'west'), { recursive: true })

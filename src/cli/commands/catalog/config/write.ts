@@ -96,7 +96,7 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
     const changed = changedIn(result)
     for (const { Kind, Name, Action, Diff } of changed)
       say(call.context, [`Would ${Action} ${Kind}/${Name}`, ...Diff.map(line => `  ${line}`)].map(line => visible(line)).join('\n'))
-    for (const line of result.Access ? reportLines(result.Access, undefined, 'Would be') : [])
+    for (const line of result.Access ? reportLines(result.Access, undefined, 'Calls would be') : [])
       say(call.context, withFlags(adviceOf(line), call))
     printKept(call, result)
     printResultWarnings(call, result)

@@ -10,8 +10,8 @@ export interface Cost {
   dnsDelayMs: number
 }
 
-/** An agent is idle once it has used less than `cpuMs` within `windowMs`. */
-const idle = { windowMs: 30, cpuMs: 1.5 }
+/** An agent is idle once it has used less than `cpuMs` within `windowMs`. Its CPU is counted for at most `maxWindows`. */
+const idle = { windowMs: 30, cpuMs: 1.5, maxWindows: 100 }
 const probeIntervalMs = 2
 const warmUpRounds = 2
 
@@ -21,10 +21,10 @@ export async function measure(lab: Lab, operation: Operation, rounds: number): P
   const cpuMs = () => cpuMicros(pid) / 1000 + lab.commandsMs
   /** Returns the CPU time at the start of the idle window. */
   async function untilIdle(): Promise<number> {
-    for (;;) {
+    for (let window = 1; ; window++) {
       const beforeMs = cpuMs()
       await delay(idle.windowMs)
-      if (cpuMs() - beforeMs < idle.cpuMs) return beforeMs
+      if (cpuMs() - beforeMs < idle.cpuMs || window === idle.maxWindows) return beforeMs
     }
   }
   let round = 0

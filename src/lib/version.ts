@@ -1,7 +1,7 @@
 /** Identifies this build: its version, its commit, and the format of the data that it stores. */
 
 /** The version in package.json. */
-export const version = '0.5.0'
+export const version = '0.6.0'
 
 /** The last format in agent/state/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
 export const dataFormat = 11

@@ -109,7 +109,7 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
 
 function lacksFlag({ client }: WriteCall, flag: string): UserError {
   return new UserError(
-    `${client.address} does not support ${flag}, which needs a release of isthmus after 0.5.0 on that agent and its servers. Nothing was changed`,
+    `${client.address} does not support ${flag}, which needs isthmus 0.6.0 or later on that agent and its servers. Nothing was changed`,
   )
 }
 

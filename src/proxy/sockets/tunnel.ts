@@ -20,6 +20,8 @@ import { TunnelBuffers } from './tunnel-buffers.ts'
  * written for `quietMs`, but at most for `limitMs` after a side broke.
  */
 const linger = { quietMs: 250, limitMs: 5000 } as const
+/** A piece of this size from a multiplexed stream is most likely part of a transfer, whose next frame follows in the same turn. */
+const transferPieceBytes = 12 * 1024
 const noBytes = Buffer.alloc(0)
 
 export interface Tunnel {
@@ -99,7 +101,8 @@ export function openTunnel(left: ByteStream, right: ByteStream, options: TunnelO
       if (verdict === 'pass') screen = undefined
       lastMs = performance.now()
       // Only TLS sockets and the streams that they carry deliver several pieces in one turn of the event loop.
-      if (!writer.write(bytes, side instanceof MuxStream ? side.expectsMore : side instanceof TLSSocket)) {
+      const mayWait = side instanceof MuxStream ? side.expectsMore || bytes.length >= transferPieceBytes : side instanceof TLSSocket
+      if (!writer.write(bytes, mayWait)) {
         side.pause()
         buffers?.account.queued(bytes.length)
       }

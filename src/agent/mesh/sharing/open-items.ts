@@ -39,7 +39,7 @@ export async function openItems(tables: Tables, datacenter: string): Promise<Ope
     ports: openPorts(tables),
     histories: Object.fromEntries(Array.from(tables.histories.values(), each => [each.id, each])),
   }
-  const { rows } = await allShareRows({ tables, datacenter }, tables)
+  const { rows } = await allShareRows({ tables, datacenter }, tables, true)
   return {
     ...others,
     shares: Object.fromEntries(rows.filter(row => !isByGroup(row)).map(row => [keyOf(row), openShare(row)])),

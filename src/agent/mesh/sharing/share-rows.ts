@@ -8,7 +8,9 @@ import { runAtOnce, runInSlices } from '../../../lib/time/slices.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { chainNames } from '../../state/catalog/entries/chains.ts'
 import { Tables } from '../../state/catalog/tables/tables.ts'
-import { type SharingSource, type SharingView, sharingView } from './sharing-view.ts'
+import { type SharingSource, type SharingView, sharingView, storedEntries } from './sharing-view.ts'
+import { RowCache } from './row-cache.ts'
+import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { isReadable, passingText } from '../../../mesh/access/access-text.ts'
 import { type NameAccess, isNamed } from '../../../mesh/access/partner-access.ts'
 import { routeNotes, unenforcedNotes } from '../../../mesh/access/route-notes.ts'
@@ -28,31 +30,70 @@ import { asWritten, groupOf } from '../../../mesh/sharing/group-expansion.ts'
 
 type Visible = Pick<Tables, 'configEntry' | 'configEntries'>
 
+type EntryRows = (entry: ServiceIntentions) => Generator<void, ShareRow[]>
+
+/** The last listing of each partition for a reader that may read all entries. */
+const lastListings = new WeakMap<Tables, RowCache>()
+
 /** `visible` has the config entries that the reader may read. Without `peers`, the shares with all peers are listed. */
 export function shareRows(view: SharingView, visible: Visible, peers?: readonly string[]): ShareRow[] {
-  return runAtOnce(listRows(view, visible, peers))
-}
-
-/** Lists the shares with all peers in time slices. A write in between does not change the access in the rows. */
-export async function allShareRows(source: SharingSource, visible: Visible): Promise<{ view: SharingView; rows: ShareRow[] }> {
-  const entries = new EntrySet(source.tables.configEntries().value, source.tables.partitionName)
-  const view = sharingView(source, (kind, name) => entries.get(kind, name))
-  return { view, rows: await runInSlices(listRows(view, visible)) }
-}
-
-function* listRows(view: SharingView, visible: Visible, peers?: readonly string[]): Generator<void, ShareRow[]> {
   const wanted = peers && new Set(peers)
-  const isWanted = (peer: string | undefined): peer is string => Boolean(peer) && (wanted?.has(peer!) ?? true)
-  const exports = visible.configEntry('exported-services', view.tables.partitionName).value
-  const { peerLimits } = visible.configEntry('mesh', 'mesh').value ?? {}
-  const resolver = (name: string) => visible.configEntry('service-resolver', name).value
-  const isRegistered = (name: string) => view.tables.instances(name).value.length + view.tables.connectInstances(name).value.length > 0
+  const isWanted = (peer: string) => wanted?.has(peer) ?? true
+  const row = rowMaker(view, storedEntries(visible))
+  return runAtOnce(listRows(view, visible, entry => rowsOfEntry(entry, view, row, isWanted), isWanted))
+}
+
+export function readsAllShares(by: Authorizer): boolean {
+  return by.allows('mesh', 'read') && by.allowsAll('service', 'read') && by.allowsAll('intention', 'read')
+}
+
+/**
+ * Lists the shares with all peers in time slices. A write in between does not change the access in the rows. Do not modify them, because
+ * the listings of readers with `readsAll` share the rows that have not changed.
+ */
+export async function allShareRows(
+  source: SharingSource,
+  visible: Visible,
+  readsAll: boolean,
+): Promise<{ view: SharingView; rows: ShareRow[] }> {
+  const { tables } = source
+  const entries = new EntrySet(tables.configEntries().value, tables.partitionName)
+  const view = sharingView(source, (kind, name) => entries.get(kind, name))
+  const cache = new RowCache(entries, readsAll ? lastListings.get(tables) : undefined)
+  const ofEntry: EntryRows = entry =>
+    cache.rowsOf(entry.name, ({ get, markVolatile }) => {
+      // A view caches what it has read, so each entry needs one of its own.
+      const own = sharingView({ ...source, proxies: [] }, get)
+      own.incapableProxy = question => {
+        markVolatile()
+        return view.incapableProxy?.(question)
+      }
+      const readable: typeof get = (kind, name) => {
+        const found = get(kind, name)
+        return found && visible.configEntry(kind, name).value && found
+      }
+      return rowsOfEntry(get('service-intentions', entry.name)!, own, rowMaker(own, readable, markVolatile), () => true)
+    })
+  const rows = await runInSlices(listRows(view, visible, ofEntry, () => true))
+  if (readsAll) lastListings.set(tables, cache)
+  return { view, rows }
+}
+
+/** Returns the function that completes a row. `onCatalogRead` is called if a row depends on the registered services. */
+function rowMaker(view: SharingView, get: EntrySet['get'], onCatalogRead = () => {}) {
+  const exports = get('exported-services', view.tables.partitionName)
+  const { peerLimits } = get('mesh', 'mesh') ?? {}
+  const resolver = (name: string) => get('service-resolver', name)
+  const isRegistered = (name: string) => {
+    onCatalogRead()
+    return view.tables.instances(name).value.length + view.tables.connectInstances(name).value.length > 0
+  }
   const runsElsewhere = (service: string, peer: string) =>
     service !== '*' &&
     isExportedToPeer(exports, service, peer) &&
     !isExportedToPeer(asWritten(exports), service, peer) &&
     ![service, ...view.access.otherTargets(service)].some(isRegistered)
-  const row = (Service: string, Peer: string, ...details: Partial<ShareRow>[]): ShareRow => {
+  return (Service: string, Peer: string, ...details: Partial<ShareRow>[]): ShareRow => {
     const Members = sharedMembers({ exports, resolver }, Service, Peer)
     const common: ShareRow = {
       Service,
@@ -66,18 +107,38 @@ function* listRows(view: SharingView, visible: Visible, peers?: readonly string[
       PeerLimits: quotaText(limitOfPeer(peerLimits, Peer)),
       ...(Members.length > 0 && { Members }),
       ...(runsElsewhere(Service, Peer) && { RunsElsewhere: true }),
-      HostHeader: hostHeaderOf(visible.configEntry('service-defaults', Service).value),
+      HostHeader: hostHeaderOf(get('service-defaults', Service)),
     }
     return Object.assign(common, ...details)
   }
+}
+
+function* rowsOfEntry(
+  entry: ServiceIntentions,
+  view: SharingView,
+  row: ReturnType<typeof rowMaker>,
+  isWanted: (peer: string) => boolean,
+): Generator<void, ShareRow[]> {
+  const rows: ShareRow[] = []
+  for (const source of entry.sources) {
+    if (!source.peer || !isWanted(source.peer)) continue
+    rows.push(row(entry.name, source.peer, effectiveColumns(view.access.of(source, entry.name), view), storedColumns(entry, source)))
+    yield
+  }
+  return rows
+}
+
+function* listRows(
+  view: SharingView,
+  visible: Visible,
+  ofEntry: EntryRows,
+  isWanted: (peer: string) => boolean,
+): Generator<void, ShareRow[]> {
+  const exports = visible.configEntry('exported-services', view.tables.partitionName).value
+  const row = rowMaker(view, storedEntries(visible))
   const [intentions, routed] = [visible.configEntries('service-intentions').value, chainNames(visible).value]
   const rows: ShareRow[] = []
-  for (const entry of intentions)
-    for (const source of entry.sources) {
-      if (!isWanted(source.peer)) continue
-      rows.push(row(entry.name, source.peer, effectiveColumns(view.access.of(source, entry.name), view), storedColumns(entry, source)))
-      yield
-    }
+  for (const entry of intentions) for (const each of yield* ofEntry(entry)) rows.push(each)
   const members = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
   for (const name of routed) {
     yield
@@ -89,7 +150,7 @@ function* listRows(view: SharingView, visible: Visible, peers?: readonly string[
   for (const { name, consumers } of exports?.services ?? [])
     for (const consumer of consumers) {
       const { peer } = consumer
-      if (!isWanted(peer) || listed.has(`${nameKey(name)}@${peer}`)) continue
+      if (!peer || !isWanted(peer) || listed.has(`${nameKey(name)}@${peer}`)) continue
       listed.add(`${nameKey(name)}@${peer}`)
       rows.push(row(name, peer, groupColumn(consumer)))
       yield

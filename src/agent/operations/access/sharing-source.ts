@@ -8,7 +8,7 @@ import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import type { RestrictingParts } from '../../mesh/traffic/open-restrictions.ts'
 import type { AccessRequest } from './request.ts'
 import { chainNames } from '../../state/catalog/entries/chains.ts'
-import { allShareRows, suspensionRows } from '../../mesh/sharing/share-rows.ts'
+import { allShareRows, readsAllShares, suspensionRows } from '../../mesh/sharing/share-rows.ts'
 import { type SharingSource, sharingView, proxiesOfRoutes } from '../../mesh/sharing/sharing-view.ts'
 import { denyAllAuthorizer, managementAuthorizer, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { ShareRow } from '../../../wire/sharing/shares.ts'
@@ -55,7 +55,7 @@ export async function sourceWithProxies(call: Reading, names = chainNames(call.u
 
 /** Lists the shares and suspensions that the client may read. */
 export async function listShares(call: Reading): Promise<ShareRow[]> {
-  const { rows } = await allShareRows(await sourceWithProxies(call), call.agent.tables)
+  const { rows } = await allShareRows(await sourceWithProxies(call), call.agent.tables, readsAllShares(viewerOf(call)))
   return [...rows, ...call.unfiltered.suspensions().value.flatMap(suspensionRows)]
 }
 

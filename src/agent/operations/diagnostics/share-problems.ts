@@ -16,7 +16,7 @@ import { chainNames } from '../../state/catalog/entries/chains.ts'
 import { isTerminating } from '../../state/catalog/entries/linked-services.ts'
 import { servingInstances } from '../../state/catalog/liveness-check.ts'
 import { VisibleTables } from '../../state/catalog/tables/visible-tables.ts'
-import { allShareRows } from '../../mesh/sharing/share-rows.ts'
+import { allShareRows, readsAllShares } from '../../mesh/sharing/share-rows.ts'
 import type { SharingView } from '../../mesh/sharing/sharing-view.ts'
 import { downServices } from './causes.ts'
 import { expiredEarly } from './clock-problems.ts'
@@ -39,6 +39,7 @@ export async function shareProblems(facts: Facts, known: readonly Problem[], by:
   const { view, rows } = await allShareRows(
     { tables, datacenter, mayRead: name => by.allows('intention', 'read', name), proxies: facts.streams },
     new VisibleTables(tables, { authorizer: by, onHidden() {} }),
+    readsAllShares(by),
   )
   const routedTo = new Set(rows.flatMap(({ Targets = [], Peer }) => Targets.map(each => `${each}@${Peer}`)))
   const callable: ShareRow[] = []

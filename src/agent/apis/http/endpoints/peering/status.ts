@@ -84,7 +84,7 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       ...(State === 'connected' && { IsTrusted: bundle !== undefined && agent.peerings.acknowledgedRoots(peering!.id).length > 0 }),
       LastCall: lastCall(true, ['*'], '*'),
       Shares: (shares.get(name) ?? []).map(row =>
-        Object.assign(row, { LastCall: lastCall(true, [row.Service, ...(row.Targets ?? [])], row.Caller) }),
+        Object.assign({}, row, { LastCall: lastCall(true, [row.Service, ...(row.Targets ?? [])], row.Caller) }),
       ),
       Imports: (imports.get(name) ?? []).map(row =>
         Object.assign(row, { ...addresses(row), LastCall: lastCall(false, [row.Caller], row.Service) }),

@@ -165,7 +165,7 @@ export const appliedFileRoutes: Route[] = [
   route('PUT', shareBatchPath, {
     scope: 'partition',
     ...writing,
-    what: 'opens new shares of `isthmus apply` and records them, in one transaction; also needs intentions:write',
+    what: 'opens and records new shares of `isthmus apply` in one transaction; also needs intentions:write',
     handler: openShares,
   }),
   route('PUT', importEditPath, { scope: 'partition', ...writing, what: 'changes one import for `isthmus apply`', handler: editImport }),

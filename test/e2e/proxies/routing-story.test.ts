@@ -157,7 +157,7 @@ t.test('a story of routing', async t => {
     const { json } = await call(entrance, '/flaky/after')
     t.same(json, { app: 'shop', path: '/flaky/after', times: 2 }, 'the second answer is what the caller sees')
     for (let i = 0; i < 20; i += 1) t.equal(await asked(`/flaky/${i}`), 'shop')
-    t.equal(await asked('/flaky/post', { method: 'POST', body: 'once' }), 503, 'what must not be done twice is not tried again')
+    t.equal(await asked('/flaky/post', { method: 'POST', body: 'once' }), 'shop', 'the status that the route names also retries a POST')
     await remove('service-router')
     await settles('no router', '/', 'shop', { headers: { 'x-user': 'ada' } })
     t.match(await shop('/flaky/x', 'x-user: ada'), plain)

@@ -19,6 +19,7 @@ const bundles = new Map([
   ['gateway', 'proxy'],
   ['run', 'proxy'],
   ['pod-proxy', 'proxy'],
+  ...['catalog', 'config', 'kv', 'intention', 'members', 'peering'].map(name => [name, 'catalog'] as const),
 ])
 
 // pm2 loads this file from its own script. Correct argv[1] in that case, because workers and hot restarts are started with that path.

@@ -47,7 +47,7 @@ function install() {
       bundle,
       `(typeof module === 'object' ? module : {}).exports = (function () { console.log('${word}'); process.exitCode = Number(process.env.CODE ?? 0); setTimeout(() => {}, Number(process.env.WAIT ?? 0)) })`,
     )
-  const start = ({ args = ['kv'], env, uid, node = process.execPath }: Run = {}) =>
+  const start = ({ args = ['acl'], env, uid, node = process.execPath }: Run = {}) =>
     promisify(execFile)(node, [join(root, 'isthmus.js'), ...args], { cwd: root, uid, gid: uid, env: { TMPDIR: temporary, ...env } })
   const run = async (how?: Run) => (await start(how)).stdout.trim()
   const beside = join(program, 'cache')
@@ -81,11 +81,11 @@ t.test('the first run writes a cache beside the program, and later runs load it'
 
 t.test('each command has its own cache; help and failures do not write that of the command', async t => {
   const { beside, run } = install()
-  await t.rejects(run({ args: ['members'], env: { CODE: '1' } }))
-  for (const args of [['kv', 'get'], ['catalog', '--help'], ['../x'], []]) await run({ args })
+  await t.rejects(run({ args: ['info'], env: { CODE: '1' } }))
+  for (const args of [['acl', 'token'], ['services', '--help'], ['../x'], []]) await run({ args })
   t.same(
     namesIn(beside).map(name => name.split('-v')[0]),
-    ['help-commands', 'kv'],
+    ['acl', 'help-commands'],
   )
 })
 

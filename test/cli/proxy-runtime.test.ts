@@ -14,7 +14,7 @@ function install(script: string, prelude = '') {
   const root = temporaryDirectory('heap-test')
   mkdirSync(join(root, 'program'))
   for (const name of ['isthmus.js', 'package.json']) cpSync(join(dirname(cliPath), name), join(root, name))
-  for (const name of ['proxy', 'server', 'commands'])
+  for (const name of ['proxy', 'server', 'catalog', 'commands'])
     writeFileSync(join(root, 'program', `${name}.cjs`), `(async function (require) { ${script} })`)
   writeFileSync(join(root, 'prelude.cjs'), prelude)
   function output(args: string[], ...flags: string[]) {

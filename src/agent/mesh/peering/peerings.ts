@@ -216,9 +216,15 @@ export class Peerings {
     else if (isDialer(peering)) await this.#streams.dial(peering, false)
   }
 
+  /** Reports lost secrets, and limits a token that was stored without an expiry. The secrets are sealed, so no migration can do that. */
   async #checkSecrets(peering: StoredPeering): Promise<void> {
     if (hasEnded(peering) || peering.guest) return
-    const { secrets } = await this.#records.secrets(peering.id)
+    const { secrets, modRevision } = await this.#records.secrets(peering.id)
+    if (secrets?.role === 'acceptor' && secrets.establishment && secrets.expiresAtMs === undefined) {
+      const limited = { ...secrets, expiresAtMs: this.#options.clock.nowMs() + tokenTtlMs }
+      // A store that cannot be written must not stop the peerings. The next start tries again.
+      await this.#records.swapSecrets(peering.id, limited, modRevision).catch(() => false)
+    }
     if (secrets) return
     this.#needToken.add(peering.id)
     this.#options.logger.warn({ peer: peering.name }, tokenWarning(peering))

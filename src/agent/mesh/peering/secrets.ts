@@ -14,7 +14,7 @@ const maxFormer = 8
 export const AcceptorSecrets = z.object({
   role: z.literal('acceptor'),
   establishment: z.string().optional(),
-  /** When the establishment secret expires. A plain token of an earlier release never does. */
+  /** When the establishment secret expires. A token from before format 11 may lack it until a leader has started. */
   expiresAtMs: z.number().optional(),
   /** Whether the operator has confirmed that whoever redeems the token inherits the access of the name. */
   tokenInherits: z.boolean().optional(),

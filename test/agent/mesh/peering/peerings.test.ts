@@ -1,6 +1,7 @@
 /** Two clusters in one process, peered over gRPC and TLS on loopback. */
 import t from 'tap'
 import { systemClock } from '../../../../src/lib/clock.ts'
+import { keys } from '../../../../src/agent/state/catalog/keys.ts'
 import { Cluster, peer, until } from './cluster.ts'
 import { holdTimers } from '../../../support/timers.ts'
 
@@ -203,6 +204,22 @@ void t.test('a dialer that was away for several rotations comes back by itself',
   await west.start()
   await until(() => west.state('east') === 'ACTIVE')
   await until(() => west.tables.trustBundle('east').value?.rootPems.length === 4)
+})
+
+void t.test('a token that was stored without an expiry expires a week after the next start', async t => {
+  let aheadMs = 0
+  const east = await Cluster.start('east', { clock: { ...systemClock, nowMs: () => Date.now() + aheadMs } })
+  const west = await Cluster.start('west')
+  t.teardown(() => Promise.all([west.close(), east.close()]))
+  const peeringToken = await east.peerings.generateToken({ peerName: 'west' })
+  const key = keys.peeringSecrets(east.tables.peering('west').value!.id)
+  const { expiresAtMs: _expiry, ...secrets } = JSON.parse(Buffer.from((await east.store.get(key))!.value).toString())
+  await east.store.txn({ ops: [{ op: 'put', key, value: Buffer.from(JSON.stringify(secrets)) }] })
+  await east.stop()
+  aheadMs = -8 * 86_400_000
+  await east.start()
+  aheadMs = 0
+  await t.rejects(west.peerings.establish({ peerName: 'east', peeringToken }), /invalid peering establishment secret/)
 })
 
 void t.test('an unused token expires after a week', async t => {

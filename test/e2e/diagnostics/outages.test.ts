@@ -194,7 +194,7 @@ await t.test('outages', { skip: needsLinux('further loopback addresses') }, asyn
       async cause() {
         await vendor.must(`snapshot save ${backups}/old.snap`)
         await acme.must('accept - --renew', await vendor.must('invite acme --renew'))
-        await vendor.must(`snapshot restore ${backups}/old.snap`)
+        await vendor.must(`snapshot restore --with-deleted ${backups}/old.snap`)
       },
       vendor: /^critical peer-silent: .*$/,
       acme: /^critical peer-silent: .*refuses the secret.*$/,

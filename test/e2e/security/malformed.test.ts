@@ -11,8 +11,8 @@ import { startTwoClusters } from '../../support/scenes/two-clusters.ts'
 
 const inputs = process.env['ISTHMUS_DEEP'] === '1' ? 50_000 : 100
 const parallel = 64
-// With a small heap, garbage is collected soon, so that growth means a leak.
-process.env['NODE_OPTIONS'] = '--max-old-space-size=96'
+// With a small heap, garbage is collected soon, so that growth means a leak. By default, the young generation alone may grow by more than the limit.
+process.env['NODE_OPTIONS'] = '--max-old-space-size=96 --max-semi-space-size=16'
 
 /** Random bytes, or a valid message with changed, removed or repeated bytes. */
 function malform(valid: Buffer[], random: () => number): Buffer {

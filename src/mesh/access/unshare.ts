@@ -37,7 +37,9 @@ export function unshare(entries: ShareEntries, revoked: ReadonlyMap<string, read
     const [entry, after] = [changed.get(nameKey(service))!, present()]
     const denied = callers.flatMap(each => deniedNames(each, service, before, after).map(name => revocationOf({ name, peer: each.peer })))
     const distinct = new Map(denied.map(each => [`${each.name}@${each.peer}`, each]))
-    if (denied.length > 0) changed.set(nameKey(service), { ...entry, sources: [...distinct.values(), ...entry.sources] })
+    // A revocation replaces the caller's ordinary denial, because an entry may name a caller only once.
+    const others = entry.sources.filter(source => !denied.some(each => isCaller(source, { name: each.name, peer: each.peer! })))
+    if (denied.length > 0) changed.set(nameKey(service), { ...entry, sources: [...distinct.values(), ...others] })
   }
   let { exports } = entries
   const after = present()

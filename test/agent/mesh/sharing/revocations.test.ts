@@ -97,6 +97,14 @@ t.test('a route to a shared service does not reopen a revoked name', async t => 
   t.same(await sources('api'), ['web@east deny'])
 })
 
+t.test('unshare revokes a peer that has a denial of its wildcard, and a caller that its group allows', async t => {
+  const { write, intentions, unshare, sources } = await scene(t)
+  await write({ Kind: 'sameness-group', Name: 'regions', Members: [{ Peer: 'east' }] })
+  await intentions('api', { Name: 'web', SamenessGroup: 'regions', Action: 'allow' }, { Name: '*', Peer: 'east', Action: 'deny' })
+  await unshare({ Services: ['api'], Peers: ['east'] })
+  t.same(await sources('api'), ['*@east deny', 'web@east deny', 'web@regions allow'])
+})
+
 t.test('an offboarded peer gains no access when it is added to its sameness group again', async t => {
   const { send, write, intentions, sources } = await scene(t)
   const group = { Kind: 'sameness-group', Name: 'regions', Members: [{ Peer: 'east' }, { Peer: 'west' }] }

@@ -67,9 +67,10 @@ function isOpen({ open }: Draft, { target, terms }: ImportItem, caller: string):
 /** Returns the listed callers that must stay closed. Naming other callers does not make a revoked import new. */
 function endedCallers(draft: Draft, item: ImportItem, wanted: readonly string[]): string[] {
   const history = importHistory(draft.open, item.target)
-  const { all } = recordedCallers(draft.applied, draft.open, item.target)
+  const { all, closed } = recordedCallers(draft.applied, draft.open, item.target)
   const revoked = closedWithoutWithdrawal(draft.applied, draft.open, item.target)
-  const isRevoked = all.length > 0 && revoked.length === all.length
+  // A caller that a file has withdrawn is recorded again when it is listed again. That must not end the revocation at the next run.
+  const isRevoked = revoked.length > 0 && closed.length === all.length
   return wanted.filter(each => isRevoked || revoked.includes(each) || (!isOpen(draft, item, each) && draft.isBarred(history, each)))
 }
 

@@ -138,6 +138,18 @@ void t.test('nothing that was closed is opened, and a complete run leaves the li
   for (const [name, count] of Object.entries(counts)) t.ok(count > 0, `the runs had ${count} ${name}`)
 })
 
+void t.test('an import that a config entry has closed stays closed when its file lists a withdrawn port again', async t => {
+  const cluster = new ModelCluster(peers)
+  const list = async (terms: string) => apply(cluster, [await parse(names[0]!, `imports: [{ service: db@acme, ${terms} }]`)])
+  await list('listen: auto')
+  await list('for: web')
+  cluster.editImport('db@acme', { remove: ['web'] }, 'config')
+  for (const run of ['first', 'second']) {
+    await list('listen: auto, for: web')
+    t.equal(cluster.stateOf('db@acme'), undefined, `after the ${run} run`)
+  }
+})
+
 void t.test('a record of a17ccfc carries over into a directory', async t => {
   const cluster = new ModelCluster(peers)
   cluster.share('api host@acme', { Replace: true, Paths: ['/a'], TTL: '1h' })

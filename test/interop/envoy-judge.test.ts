@@ -71,8 +71,8 @@ const differences: Difference[] = [
   {
     name: 'the decoded path may run into a denial',
     ask: (question, ours, envoy) => {
-      // Only where a rule says so, not for want of one that allows it.
-      const by = ours.decision?.unproven === true ? 'deny' : 'allow'
+      // That takes a rule which denies it, unless an escaped slash makes an allowing regex miss the decoded path.
+      const by = ours.decision?.unproven === true ? 'deny' : /%2f/i.test(question.target) ? question.default : 'allow'
       return strictest({ ...question, default: by }, envoy, path => judgePath(path)?.bare)
     },
   },

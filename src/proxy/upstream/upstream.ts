@@ -305,15 +305,21 @@ export class Upstream {
   async connectTcp(hash?: number): Promise<Opened<Socket | MuxStream>> {
     const { limits } = this
     if (!limits.circuit.beginConnection()) return { ok: false, failure: limits.over('connections') }
-    const taken = await this.#takeStream(hash)
-    let { lease } = taken
-    if (lease === undefined) {
-      const dial = this.#dialer.dial(taken.first, hash).then(opened => {
-        const isSession = opened.ok && alpnOf(opened.stream) === tcpMuxProtocol
-        if (isSession) lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
-        return isSession ? undefined : opened
-      })
-      const opened = await this.#tunnelDials.track(taken.first, dial)
+    let lease: TcpLease | undefined
+    let dialing: Promise<Opened<Socket> | undefined> | undefined
+    const dial = (first: Endpoint | undefined) =>
+      (dialing ??= this.#tunnelDials.track(
+        first,
+        this.#dialer.dial(first, hash).then(opened => {
+          const isSession = opened.ok && alpnOf(opened.stream) === tcpMuxProtocol
+          if (isSession) lease = this.#tcp!.addAndTake(opened.stream, opened.endpoint)
+          return isSession ? undefined : opened
+        }),
+      ))
+    const taken = await this.#takeStream(hash, false, dial)
+    if (taken.lease !== undefined) lease = taken.lease
+    else {
+      const opened = await dial(taken.first)
       if (opened !== undefined) {
         if (!opened.ok && this.#pool.mayUseAnyConnection(opened.failure))
           ({ lease } = await this.#takeStream(this.limits.instances ? undefined : hash, opened.failure === overflow))
@@ -324,8 +330,15 @@ export class Upstream {
     return this.#count<Opened<MuxStream>>(lease ?? { ok: false, failure: unusable })
   }
 
-  /** Returns a stream of an open session, or else the endpoint to dial first. `isFull`: a limit has just refused a further session. */
-  async #takeStream(hash: number | undefined, isFull = false): Promise<{ first?: Endpoint | undefined; lease?: TcpLease | undefined }> {
+  /**
+   * Returns a stream of an open session, or else the endpoint to dial first. `isFull`: a limit has just refused a further session. `dial`
+   * is called without a pause if no session is open, so that the other connections of the same turn find that dial and wait for it.
+   */
+  async #takeStream(
+    hash: number | undefined,
+    isFull: boolean,
+    dial?: (first: Endpoint | undefined) => unknown,
+  ): Promise<{ first?: Endpoint | undefined; lease?: TcpLease | undefined }> {
     const dialer = this.#dialer
     const tried = new Set<string>()
     while (dialer.multiplexesTcp() && tried.size < maxStreamAttempts) {
@@ -347,6 +360,7 @@ export class Upstream {
         const outcome = await acceptanceOf(lease.stream, confirmation.baseMs + confirmation.rtts * lease.connection.link.rttMs)
         return outcome === 'accepted' ? { lease } : { first }
       }
+      if (lease === undefined) dial?.(first)
       if (lease === undefined || !this.#isLocalTcp) return { first, lease }
       const outcome = await acceptanceOf(lease.stream, this.#plan.resource.connectTimeoutMs)
       if (outcome === 'accepted') return { lease }

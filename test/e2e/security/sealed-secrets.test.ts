@@ -173,7 +173,7 @@ const moments = [
   ['rename', 'store-sealing/data.mdb'],
   ['pwrite64', 'store-sealing/former.mdb'],
   ['fsync', 'store-sealing/former.mdb'],
-  ['unlink', 'store-sealing/former.mdb'],
+  ['unlinkat', 'store-sealing'],
 ] as const
 /** Without ISTHMUS_DEEP=1: before the sealed store is complete, as it takes the old one's place, and while the old one is erased. */
 const usualMoments = new Set(['fdatasync', 'rename', 'pwrite64'])

@@ -12,8 +12,8 @@ t.setTimeout(600_000)
 // Unit files are tried in e2e/systemd.test.ts, and what needs network namespaces in .ci/run.
 const folders = readdirSync('examples', { withFileTypes: true }).filter(each => existsSync(join('examples', each.name, 'run.js')))
 
-// Each has ports of its own, and waits most of the time.
-t.jobs = folders.length
+// Each has ports of its own. With all at once, a busy machine starts their processes too slowly for the timeouts of the commands.
+t.jobs = 2
 
 for (const { name } of folders) {
   t.test(`the example ${name} comes true`, async t => {

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { createServer } from 'node:https'
-import type { AddressInfo } from 'node:net'
+import type { AddressInfo, Socket } from 'node:net'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { KubeClient } from '../../src/kubernetes/api/client.ts'
@@ -52,7 +52,13 @@ export class FakeApi {
       )
     })
     await once(server.listen(0, '127.0.0.1'), 'listening')
-    closing.keep(server, each => each.close().closeAllConnections())
+    // `closeAllConnections` misses a connection that is still in its TLS handshake, which would keep the test's process alive.
+    const sockets = new Set<Socket>()
+    server.on('connection', (socket: Socket) => sockets.add(socket.once('close', () => sockets.delete(socket))))
+    closing.keep(server, each => {
+      each.close()
+      for (const socket of sockets) socket.destroy()
+    })
     this.#dir = dir
     this.#url = `https://127.0.0.1:${(server.address() as AddressInfo).port}`
     writeFileSync(join(dir, 'ca.crt'), ca.roots().value.roots[0]!.rootCert)

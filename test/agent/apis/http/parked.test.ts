@@ -5,19 +5,19 @@
 import { readFileSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
 import t from 'tap'
+import { isDeep, onlyDeep } from '../../../support/deep.ts'
 import { needsProc } from '../../../support/needs.ts'
 import { call, ClusterProcess } from '../../../support/processes.ts'
 import { checkSpeed } from '../../../support/speed.ts'
 
-const deep = process.env['ISTHMUS_DEEP'] === '1'
-const parked = deep ? 10_000 : 300
-const wakes = deep ? 200 : 20
-const memoryMiB = 300
-const wakeMs = deep ? 5 : 50
+const parked = isDeep ? 10_000 : 300
+const wakes = isDeep ? 200 : 20
+const maxKiBPerQuery = 30
+const wakeMs = isDeep ? 5 : 50
 t.setTimeout(600_000)
 
-function residentMiB(pid: number): number {
-  return Number(/VmRSS:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))![1]) / 1024
+function residentKiB(pid: number): number {
+  return Number(/VmRSS:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))![1])
 }
 
 /** Asks over a connection of its own, and waits only for the request to be on its way. */
@@ -55,6 +55,7 @@ t.test(`${parked} parked blocking queries are cheap, and a change wakes its own 
   const alone = middle(writes)
   const { headers } = await call(http, '/v1/health/service/s0')
   const index = Number(headers['x-consul-index']) + 1_000_000
+  const idleKiB = residentKiB(pid)
   const sockets: Socket[] = []
   t.teardown(() => sockets.forEach(socket => socket.destroy()))
   // Those that will be woken first, each waiting for its own service; the rest for services that never change.
@@ -64,8 +65,9 @@ t.test(`${parked} parked blocking queries are cheap, and a change wakes its own 
     sockets.push(await park(http, own ? i : 1_000_000 + i, known))
   }
   await new Promise(resolve => setTimeout(resolve, 500))
-  const memory = residentMiB(pid)
-  t.ok(memory < memoryMiB, `${memory.toFixed(0)} MiB with ${parked} parked`)
+  const kiBPerQuery = Math.round((residentKiB(pid) - idleKiB) / parked)
+  // With few queries, the growth of the heap would outweigh their memory.
+  t.ok(kiBPerQuery < maxKiBPerQuery, `a query takes less than ${maxKiBPerQuery} KiB: ${kiBPerQuery}`, { skip: onlyDeep })
   const afterWrite: number[] = []
   const wholes: number[] = []
   for (let i = 0; i < wakes; i += 1) {
@@ -80,7 +82,7 @@ t.test(`${parked} parked blocking queries are cheap, and a change wakes its own 
   const p50 = middle(afterWrite)
   checkSpeed(t, 'from the response of the writer to that of the waiter, p50', p50, wakeMs)
   t.comment(
-    `${memory.toFixed(0)} MiB with ${parked} parked; p50 from sending the write to the waiter's answer ${middle(wholes).toFixed(2)} ms, to the writer's with nobody parked ${alone.toFixed(2)} ms`,
+    `p50 from sending the write to the waiter's answer ${middle(wholes).toFixed(2)} ms, to the writer's with nobody parked ${alone.toFixed(2)} ms`,
   )
 })
 

@@ -9,7 +9,8 @@ import { root } from './checkout.js'
 import { toolchainOption } from './inputs.js'
 
 const logs = '.build/release-check'
-const debootstrap = 'debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,curl,iproute2,rpm,xz-utils bookworm .build/debian'
+const debootstrap =
+  'debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,curl,iproute2,libatomic1,rpm,xz-utils bookworm .build/debian'
 
 /** Each need has a shell command that succeeds if it is met, and its description. */
 const needs = {

@@ -3,6 +3,7 @@
 import { cpSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { manifest, run } from './checkout.js'
+import { systemLibraries } from './glibc.js'
 import { architecture } from './inputs.js'
 
 const hooks = readFileSync(join(import.meta.dirname, 'hooks.sh'), 'utf8')
@@ -62,7 +63,7 @@ Maintainer: The isthmus maintainers <${process.env.DEBEMAIL ?? 'no-address@isthm
 Section: net
 Priority: optional
 Installed-Size: ${parseInt(run('du', ['-sk', tree]), 10)}
-Depends: libc6 (>= 2.28), libstdc++6, passwd
+Depends: libc6 (>= 2.28), ${Object.values(systemLibraries).join(', ')}, passwd
 Suggests: iproute2, nftables
 Description: ${summary}
  ${description}
@@ -82,13 +83,14 @@ export function packRpm(build) {
   const top = join(build.work, 'rpm')
   const paths = layOut(join(top, 'tree'), build.directory, { '/usr/share/zsh/site-functions/_isthmus': 'completions/_isthmus' })
   const script = hooks.replaceAll('%', '%%')
+  const libraries = Object.keys(systemLibraries).map(name => `${name}()(64bit)`)
   const spec = `Name: isthmus
 Version: ${version}
 Release: ${revision}
 Summary: ${summary}
 License: ${manifest.license}
 AutoReqProv: no
-Requires: libc.so.6(GLIBC_2.28)(64bit), libstdc++.so.6()(64bit), /usr/sbin/useradd
+Requires: libc.so.6(GLIBC_2.28)(64bit), ${libraries.join(', ')}, /usr/sbin/useradd
 %description
 ${description}
 %install

@@ -5,6 +5,11 @@ import { join } from 'node:path'
 import { root, run } from './checkout.js'
 import { toolchainTarget } from './inputs.js'
 
+/** The libraries besides glibc that a host must have, with their Debian packages. The .deb and the .rpm depend on them. */
+export const systemLibraries = { 'libatomic.so.1': 'libatomic1', 'libgcc_s.so.1': 'libgcc-s1 | libgcc1', 'libstdc++.so.6': 'libstdc++6' }
+
+const isOfGlibc = library => /^(?:ld-linux|lib(?:c|dl|m|pthread|rt)\.so)/.test(library)
+
 /** Builds lmdb with npm's own node-gyp, and returns the path of the native module. */
 export function compileLmdb(toolchain, nodePrefix, work) {
   for (const name of ['lmdb', 'node-addon-api'])
@@ -24,14 +29,21 @@ export function compileLmdb(toolchain, nodePrefix, work) {
   return join(cwd, 'build/Release/lmdb.node')
 }
 
-/** Throws if a binary needs newer system libraries than RHEL 8 has, or if a native module searches a directory of this machine. */
+/**
+ * Throws if a binary needs a library that the packages neither contain nor depend on, or a newer one than RHEL 8 has, or if a native module
+ * searches a directory of this machine.
+ */
 export function verifyPortable(directory) {
-  const hasOwnLibstdc = existsSync(join(directory, 'runtime/lib/libstdc++.so.6'))
-  const newest = { GLIBC: '2.28', ...(hasOwnLibstdc ? {} : { GLIBCXX: '3.4.25', CXXABI: '1.3.11' }) }
+  const isBundled = library => existsSync(join(directory, 'runtime/lib', library))
+  const newest = { GLIBC: '2.28', ...(isBundled('libstdc++.so.6') ? {} : { GLIBCXX: '3.4.25', CXXABI: '1.3.11' }) }
   for (const file of readdirSync(directory, { recursive: true, encoding: 'utf8' }).filter(name =>
     /\.node$|^runtime\/(?:bin|lib)\//.test(name),
   )) {
     const headers = run('readelf', ['--dynamic', '--version-info', join(directory, file)])
+    for (const [, library] of headers.matchAll(/\(NEEDED\).*\[(.+)\]/g)) {
+      const isProvided = isOfGlibc(library) || isBundled(library) || library in systemLibraries
+      assert.ok(isProvided, `${file} needs ${library}. Add it to systemLibraries in scripts/release/glibc.js, and to docs/install.md`)
+    }
     for (const [, library, version] of headers.matchAll(/Name: ([A-Z]+)_([\d.]+) +Flags/g)) {
       const isTooNew = library in newest && version.localeCompare(newest[library], 'en', { numeric: true }) > 0
       assert.ok(!isTooNew, `${file} needs ${library} ${version}. Use a runtime and a toolchain for ${library} ${newest[library]}`)

@@ -9,8 +9,8 @@ chmod 755 "$root"
 mkdir -p "$root"/{bin,dev,etc,lib64,opt,proc,source,tmp,tools}
 cp -a "$toolchain"/*/sysroot/lib64/*.so* "$root/lib64"
 ln -s lib64 "$root/lib"
-# An official Node uses the system's C++ library. The build has verified that the version of RHEL 8 suffices.
-cp -L "$toolchain"/lib/{libstdc++.so.6,libgcc_s.so.1} "$root/lib64"
+# An official Node uses the system's GCC libraries. The build has verified that the versions of RHEL 8 suffice.
+cp -L "$toolchain"/lib/{libatomic.so.1,libstdc++.so.6,libgcc_s.so.1} "$root/lib64"
 cp "$(command -v busybox)" "$toolchain"/*/sysroot/usr/bin/getconf "$root/bin"
 chroot "$root" /bin/busybox --install -s /bin
 # The tools that the tests drive keep this machine's libraries, in a directory that Node does not search.

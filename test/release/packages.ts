@@ -1,4 +1,4 @@
-// The life of the packages on two bare hosts with systemd. The vendor installs the .deb with dpkg, and Acme the .rpm with rpm.
+// The life of the packages on two bare hosts with systemd. The vendor installs the .deb with apt, and Acme the .rpm with rpm.
 import { once } from 'node:events'
 import { appendFileSync, cpSync, mkdirSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -25,8 +25,8 @@ process.umask(0o022)
 const downloads = await prepareDownloads()
 const vendor = {
   ...(await bootDebian('vendor', downloads)),
-  manager: 'dpkg',
-  install: (version: string) => `dpkg -i /mnt/${version}/*.deb`,
+  manager: 'apt',
+  install: (version: string) => `apt install -y --reinstall --allow-downgrades /mnt/${version}/*.deb`,
   remove: 'dpkg --purge isthmus',
 }
 // On Debian, rpm's database does not know the C library.

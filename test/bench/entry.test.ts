@@ -2,6 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
 import t from 'tap'
+import { onlyDeep } from '../support/deep.ts'
 
 const bench = (...args: string[]) => spawnSync(process.execPath, ['scripts/bench.js', ...args], { encoding: 'utf8' })
 
@@ -37,7 +38,7 @@ t.test('a benchmark names what it lacks before it starts', async t => {
   for (const [name, stderr] of Object.entries(reasons)) t.match(withOnlyNode(name), { status: 2, stdout: /^$/, stderr }, name)
 })
 
-t.test('the default benchmark needs no program in the PATH', { timeout: 180_000 }, async t => {
+t.test('the default benchmark needs no program in the PATH', { timeout: 180_000, skip: onlyDeep }, async t => {
   const { status, stdout, stderr } = withOnlyNode('--rounds', '1', '--seconds', '0.1')
   t.equal(status, 0, stderr)
   t.match(stderr, /^\[\d+ s\] peer-small-64: round 1 of 1$/m, 'progress is shown')

@@ -10,6 +10,7 @@ import { join } from 'node:path'
 import { text as readText } from 'node:stream/consumers'
 import t from 'tap'
 import { viewsPath } from '../../../src/wire/views/ui-views.ts'
+import { isDeep } from '../../support/deep.ts'
 import { freePorts } from '../../support/free-ports.ts'
 import { call, ClusterProcess, until } from '../../support/processes.ts'
 import { registerWeb } from '../../support/scenes/two-clusters.ts'
@@ -126,15 +127,16 @@ await Promise.all(
   }),
 )
 
-await t.test('callers in each cluster send 4 to 6% to v2, which runs only in west', async t => {
+await t.test('callers in each cluster send 5% to v2, which runs only in west', async t => {
+  // The margin is 6.5 standard deviations or more, so chance breaks it less than once in a billion runs.
+  const [calls, marginPercent] = isDeep ? [20_000, 1] : [4000, 2.3]
   for (const cluster of clusters) {
     const name = cluster.datacenter
     await untilOnly(cluster, `v1@${name}`, 'v2@west')
-    // One percent of this many calls is 6.5 standard deviations, so chance breaks the bound once in ten billion runs.
-    const { [`v1@${name}`]: _, 'v2@west': canary = 0, ...others } = await answers(cluster, 20_000)
-    t.comment(`${name}: ${canary / 200}% to v2`)
+    const { [`v1@${name}`]: _, 'v2@west': canary = 0, ...others } = await answers(cluster, calls)
+    const percent = (100 * canary) / calls
     t.same(others, {}, `no call of ${name} fails, or goes to v1 of another cluster`)
-    t.ok(canary >= 800 && canary <= 1200, `v2 gets 4 to 6% of the calls of ${name}`)
+    t.ok(Math.abs(percent - 5) <= marginPercent, `v2 gets about 5% of the calls of ${name}: ${percent}%`)
   }
 })
 

@@ -1,4 +1,4 @@
-// From the counters of a sidecar to the webhook, in simulated time: the real reporter, server and notifier of a vendor with 200 customers.
+// From the counters of a sidecar to the webhook, in simulated time: the real reporter, server and notifier of a vendor.
 import t, { type Test } from 'tap'
 import { Notifier } from '../../../../src/agent/operations/notify/notifier.ts'
 import { pollMs } from '../../../../src/agent/operations/notify/problem-changes.ts'
@@ -8,6 +8,7 @@ import type { Plan } from '../../../../src/mesh/plan/plan.ts'
 import { TrafficReporter } from '../../../../src/proxy/control/traffic-reporter.ts'
 import { ProxyMetrics } from '../../../../src/proxy/telemetry/metrics.ts'
 import { proxyKey } from '../../../../src/wire/proxies/traffic-report.ts'
+import { isDeep } from '../../../support/deep.ts'
 import { FakeClock } from '../../../support/fake-clock.ts'
 import { call } from '../../../support/processes.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
@@ -136,8 +137,8 @@ async function startVendor(t: Test, customers = 1) {
   }
 }
 
-t.test('200 idle customers post nothing in an hour', async t => {
-  const { pass, receiver, answer } = await startVendor(t, 200)
+t.test('idle customers post nothing in an hour', async t => {
+  const { pass, receiver, answer } = await startVendor(t, isDeep ? 200 : 10)
   answer(2)
   t.strictSame(await pass(hour), [], 'nothing is posted')
   t.ok(receiver.state.beats >= 55, 'the heartbeat says that the problems were evaluated')

@@ -176,6 +176,15 @@ function maxAgeOf(cacheControl: string): number {
   return maxMs
 }
 
+/** A switch that is on if it has no value or a true one. Use it instead of `has` wherever a mistaken `?name=false` would do harm. */
+export function boolParam(query: Query, name: string): boolean {
+  if (!query.has(name)) return false
+  const text = query.get(name)
+  const value = text === '' ? true : parseBool(text)
+  if (value === undefined) throw badRequest(`Invalid value for ?${name}`)
+  return value
+}
+
 /** An unsigned integer parameter. Values above 2^53 lose precision, but no index gets that large. */
 export function uintParam(query: Query, name: string): number | undefined {
   const value = uint64Param(query, name)

@@ -126,6 +126,8 @@ t.test('deleted tokens return only with --with-deleted, and newer tokens keep th
   t.match(await restore(), `stay deleted: ${former.AccessorID}`)
   t.same(await statuses(), [403, 200])
   t.equal((await send('GET', 'acl/policy/name/writer')).ID, newer.policy.ID, 'the newer policy keeps its name')
+  await restore('&with-deleted=false')
+  t.same(await statuses(), [403, 200], 'a false value brings nothing back')
   await restore('&with-deleted')
   t.same(await statuses(), [200, 403])
 })

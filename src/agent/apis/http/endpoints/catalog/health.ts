@@ -18,19 +18,11 @@ import { applyFilter } from '../../filter.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, metaHeaders } from '../../reply.ts'
 import { readTogether } from '../../../../state/catalog/tables/read-set.ts'
-import { parseBool, type Query } from '../../request.ts'
+import { boolParam, type Query } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { importedNodes } from '../ui/ui-summary.ts'
 import { askedGroup, groupInstances, type MemberInstances, type ReadInstances } from './group-instances.ts'
 import { type Asked, filtered, permission } from '../../needs.ts'
-
-function onlyPassing(query: Query): boolean {
-  if (!query.has('passing')) return false
-  const text = query.get('passing')
-  const value = text === '' ? true : parseBool(text)
-  if (value === undefined) throw badRequest('Invalid value for ?passing')
-  return value
-}
 
 /** True if Consul would serve this request from its streaming backend, which adds no jitter and reports no leader. */
 function isStreaming(call: Call): boolean {
@@ -71,7 +63,7 @@ function instanceList(read: ReadInstances, setOf: (name: string) => string) {
 type Selector = (all: CheckServiceNode[]) => Promise<CheckServiceNode[]>
 
 function selectorOf(query: Query): Selector {
-  const [passing, tags, meta] = [onlyPassing(query), query.all('tag'), query.all('node-meta')]
+  const [passing, tags, meta] = [boolParam(query, 'passing'), query.all('tag'), query.all('node-meta')]
   const isSelected = ({ node, service, checks }: CheckServiceNode) =>
     hasTags(service.tags, tags) && hasNodeMeta(node.meta, meta) && (!passing || checks.every(check => check.status === 'passing'))
   return all => applyFilter(query, CheckServiceNode, all.filter(isSelected))

@@ -9,7 +9,7 @@ import { badRequest } from '../../errors.ts'
 import { filtered, handlerDemands, permission } from '../../needs.ts'
 import { mayEnter } from '../../partition-choice.ts'
 import { empty, json, metaHeaders, noteHeader, type RawReply } from '../../reply.ts'
-import { decodeBody } from '../../request.ts'
+import { boolParam, decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { foreignGrants } from '../../../../operations/diagnostics/orphaned-access.ts'
 import { managementAuthorizer } from '../../../../../mesh/acl/authorizer.ts'
@@ -76,7 +76,7 @@ async function update(call: Call) {
 }
 
 async function remove(call: Call): Promise<RawReply> {
-  await recordsOf(call).delete(nameOf(call), call.query.has('force') && call.query.get('force') !== 'false')
+  await recordsOf(call).delete(nameOf(call), boolParam(call.query, 'force'))
   return empty()
 }
 

@@ -10,7 +10,7 @@ import type { RestoreReport } from '../../../../../wire/sharing/access-report.ts
 import { watchFiles } from '../../../../operations/access/restored-files.ts'
 import { watchRestore } from '../../../../operations/access/restore.ts'
 import { empty, json, metaHeaders, text, type RawReply } from '../../reply.ts'
-import { refusePeer } from '../../request.ts'
+import { boolParam, refusePeer } from '../../request.ts'
 import { type Route, route, type ServerCall } from '../../route.ts'
 import { permission } from '../../needs.ts'
 
@@ -47,7 +47,7 @@ async function restore(call: ServerCall) {
   const notes = await call.agent.backup.restore(call.upload!, {
     keyProof: call.query.get('key-proof'),
     isManagement: isManagement(call),
-    withDeleted: call.query.has('with-deleted'),
+    withDeleted: boolParam(call.query, 'with-deleted'),
     onSaved: note => (replaced = note),
   })
   // Plan the files first, before their follower applies them.

@@ -24,7 +24,7 @@ import { reportAccess } from '../../../../operations/access/report.ts'
 import { badRequest } from '../../errors.ts'
 import { permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
-import { decodeBody, uintParam } from '../../request.ts'
+import { boolParam, decodeBody, uintParam } from '../../request.ts'
 import { type Call, route } from '../../route.ts'
 import { sharingSource } from '../../../../operations/access/sharing-source.ts'
 import { shareRows } from '../../../../mesh/sharing/share-rows.ts'
@@ -99,7 +99,7 @@ async function invite(call: Call) {
 
 async function forgetCopy({ agent, rest, query }: Call) {
   const name = rest.toLowerCase()
-  if (peerNamePattern.test(name) && (await agent.peerings.forgetCopy(name, query.has('refused-keys')))) return json({})
+  if (peerNamePattern.test(name) && (await agent.peerings.forgetCopy(name, boolParam(query, 'refused-keys')))) return json({})
   throw new MeshError('not-found', `no copy of ${JSON.stringify(name)} is reported; "isthmus status --problems" lists the reports`)
 }
 

@@ -7,6 +7,7 @@ import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { identityOf } from '../../../mesh/diagnostics/problem-identity.ts'
 import type { ProblemKind } from '../../../mesh/diagnostics/problem-kinds.ts'
 import { type Problem, type Rates, shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
+import { lacksShare } from '../../../mesh/sharing/terms.ts'
 import { type ImportRow, isShared } from '../../../wire/sharing/imports.ts'
 import type { Subject } from '../../../wire/cluster/notified-problems.ts'
 import { type CallOutcome, outcomeLimits, type TrafficReport, trafficWindowMs } from '../../../wire/proxies/traffic-report.ts'
@@ -103,8 +104,13 @@ export class CallEvidence {
       return !destination.includes('/') && peer === '' && tables.connectInstances(destination).value.length === 0
     if (side === 'upstream') {
       this.#imports ??= Map.groupBy(importRows(tables).filter(isShared), row => nameKey(`${row.Service}@${row.Peer}`))
-      // Calls to a shared service may be refused because it is not imported.
-      return !this.#imports.get(nameKey(destination))?.some(row => row.Consent !== 'refused' || problem.kind === 'upstream-refusing')
+      const rows = this.#imports.get(nameKey(destination)) ?? []
+      // Calls to a shared service may be refused because it is not imported, or is shared only with other callers.
+      if (problem.kind === 'upstream-refusing') return rows.length === 0
+      // A mesh gateway needs no share of its own, because it forwards the calls of others.
+      const needsShare = this.#services.get(nameKey(service))!.traffic.kind === 'sidecar'
+      const isUnshared = (row: ImportRow) => needsShare && lacksShare(tables.peering(row.Peer).value?.terms, row.Service, service)
+      return rows.every(row => row.Consent === 'refused' || isUnshared(row))
     }
     if (peer === '') return false
     this.#shares ??= new Set(

@@ -1,5 +1,6 @@
 // From the counters of a sidecar to the webhook, in simulated time: the real reporter, server and notifier of a vendor.
 import t, { type Test } from 'tap'
+import { PeeringRecords } from '../../../../src/agent/mesh/peering/records.ts'
 import { Notifier } from '../../../../src/agent/operations/notify/notifier.ts'
 import { pollMs } from '../../../../src/agent/operations/notify/problem-changes.ts'
 import { silentLogger } from '../../../../src/lib/log.ts'
@@ -119,7 +120,13 @@ async function startVendor(t: Test, customers = 1) {
       answer(4, 1, caller)
       sidecar.metrics.denials({ service: caller, peer: 'customer-0' }, 'denied-by-default').count += 1
     },
-    callUpstream: (status: 2 | 5) => (sidecar.metrics.requests('outbound', 'api').byClass[status].count += 1),
+    callUpstream: (status: 2 | 5, name = 'api') => (sidecar.metrics.requests('outbound', name).byClass[status].count += 1),
+    /** Stores the terms with which the first customer shares its service `db`. */
+    importFor: (...callers: string[]) => {
+      const grants = callers.map(caller => ({ service: 'db', protocol: 'http' as const, caller }))
+      const records = new PeeringRecords(agent.store, agent.parts.tables)
+      return records.update('customer-0', current => ({ ...current!, terms: { grants, ended: [] } }))
+    },
     connect: () => (sidecar.metrics.connections('inbound').count += 1),
     restartSidecar: () => (sidecar = startSidecar()),
     problems: async () =>
@@ -184,6 +191,17 @@ t.test("a caller's failing upstream lasts like an app", async t => {
   t.strictSame(await pass(600, () => callUpstream(5), 120), ['Began upstream-failing'], 'rare failures are posted once')
   callUpstream(2)
   t.strictSame(await pass(45), ['Ended upstream-failing'], 'a success ends it')
+})
+
+t.test("a caller's failing calls to a peer end with its own share, although other callers keep theirs", async t => {
+  const { pass, callUpstream, importFor, problems } = await startVendor(t)
+  await importFor('api', 'job')
+  await pass(150, () => callUpstream(5, 'db?peer=customer-0'), 30)
+  await pass(60)
+  t.match((await problems()).join('\n'), /critical upstream-failing: .* from api to db@customer-0/, 'the problem outlasts a pause')
+  await importFor('job')
+  t.ok((await pass(45)).includes('Ended upstream-failing'), 'its end is posted')
+  t.notMatch((await problems()).join('\n'), /upstream-failing/, 'check no longer fails for it')
 })
 
 t.test('a denial ends with the first allowed call, or with its share', async t => {

@@ -100,7 +100,7 @@ for (const { run, install, manager } of hosts) {
 
 await t.test('an upgrade that cannot be applied fails, and the advised command completes it', async t => {
   await vendor.run('echo "no_such_key = 1" >/var/lib/isthmus/agent.d/own.hcl; systemctl disable isthmus-gateway')
-  await t.rejects(vendor.run(vendor.install('next')), { code: 1, stdout: /no_such_key/, stderr: /run: dpkg --configure isthmus/ })
+  await t.rejects(vendor.run(vendor.install('next')), { code: 100, stdout: /no_such_key.*run: dpkg --configure isthmus/s })
   await callPasses(t, 'the former version still serves')
   t.match(await vendor.run('rm /var/lib/isthmus/agent.d/own.hcl; dpkg --configure isthmus'), /vendor is up\./)
   await t.rejects(vendor.run('systemctl is-enabled isthmus-gateway'), { code: 1, stdout: 'disabled' }, 'a disabled unit stays disabled')

@@ -11,7 +11,7 @@ import { files, folders, startFileServers } from './file-servers.ts'
 
 const seconds = Number(process.env['ISTHMUS_FUZZ_SECONDS'] ?? 0)
 const leastPaths = isDeep ? 50_000 : 2000
-t.setTimeout(1000 * (seconds + 600))
+t.setTimeout(1000 * (seconds + (isDeep ? 3000 : 600)))
 
 const allow = (http: Permission['http']): Permission => ({ action: 'allow', http })
 const deny = (http: Permission['http']): Permission => ({ action: 'deny', http })

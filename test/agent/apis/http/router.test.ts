@@ -107,7 +107,9 @@ t.test('the parameters that are documented are those that are read', async t => 
     .map(file => readFileSync(`${folder}/${file}`, 'utf8'))
     .join('\n')
   const read = new Set(
-    [...source.matchAll(/uery\.(?:get|has|all)\('([^']+)'\)|Param\(call(?:\.query)?, '([^']+)'\)/g)].map(match => (match[1] ?? match[2])!),
+    [...source.matchAll(/uery\.(?:get|has|all)\('([^']+)'\)|Param\((?:call|call\.query|query), '([^']+)'\)/g)].map(
+      match => (match[1] ?? match[2])!,
+    ),
   )
   // Read by names that stand elsewhere: filters of events, sessions of a lock, refusals of what the community edition has not.
   const elsewhere = new Set(['proxy-node', 'node', 'service', 'tag', 'acquire', 'release', 'near', 'pretty'])

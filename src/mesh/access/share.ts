@@ -56,8 +56,9 @@ export function share(entries: ShareEntries, services: readonly string[], caller
         : before && renewed(entry, before, terms)
       const source = sharedSource(caller, kept, terms)
       const lapsed = membersOf(entries, service).filter(each => before?.beforeExpiry?.members?.includes(each))
+      const isSharedByGroup = sources[at] && groupOf(sources[at]) && grantsAccess(sources[at])
       sources = at < 0 ? [...sources, source] : sources.with(at, source)
-      if (inherited && caller.name === '*')
+      if ((inherited || isSharedByGroup) && caller.name === '*')
         sources = sources.concat(keptDenials(entries, service, caller.peer).filter(denial => !callers.some(each => isCaller(denial, each))))
       for (const name of [service, ...lapsed, ...(terms.members ?? [])]) {
         exports = withExport(exports, name, caller.peer)
@@ -116,12 +117,20 @@ export function inheritedSource(entries: ShareEntries, service: string, caller: 
   return source
 }
 
-/** Returns revocations for the callers that the `*` entry denies, because a new wildcard for the service would take precedence. */
+/**
+ * Returns revocations for the callers that the `*` entry denies, because a new wildcard for the service would take precedence. That
+ * includes the callers whose source from a sameness group is overridden by such a revocation.
+ */
 function keptDenials(entries: ShareEntries, service: string, peer: string): IntentionSource[] {
   const access = new EffectiveAccess(entries)
-  return access.callersOf([], { peer }).flatMap(caller => {
+  return access.callersOf([], { peer }).flatMap(({ name }) => {
+    const caller = { name, peer }
     const { source, requests } = access.of(caller, service)
-    return requests === 'none' && service !== '*' && source?.destination === '*' ? revocationOf({ name: caller.name, peer }) : []
+    const isOverridden = sourcesFrom(entries.intentions(service), caller).some(
+      each => isCaller(each, caller) && groupOf(each) && isRevocation(each),
+    )
+    const isDeniedForAll = requests === 'none' && (source?.destination === '*' || isOverridden)
+    return isDeniedForAll && service !== '*' ? revocationOf(caller) : []
   })
 }
 

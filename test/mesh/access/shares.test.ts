@@ -3,8 +3,11 @@ import t from 'tap'
 import { compileIntentions } from '../../../src/mesh/authorization/authorize.ts'
 import { FairShare } from '../../../src/mesh/balance/fair-share.ts'
 import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/validation/config-entry-check.ts'
-import type { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
-import type { ShareEntries } from '../../../src/mesh/sharing/shares.ts'
+import { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
+import { SamenessGroup } from '../../../src/mesh/config/sameness-group.ts'
+import { asWritten } from '../../../src/mesh/sharing/group-expansion.ts'
+import { revocationOf, type ShareEntries, withIntentions } from '../../../src/mesh/sharing/shares.ts'
+import { EffectiveAccess } from '../../../src/mesh/authorization/effective-access.ts'
 import { compileSources } from '../../../src/mesh/authorization/intention-sources.ts'
 import { consumersIn } from '../../../src/mesh/routing/exported.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
@@ -65,6 +68,34 @@ t.test('each step takes effect for its caller, and changes nothing for others', 
   })
   await t.resolves(fc.assert(property, { seed: 41, numRuns: 1000 }))
 })
+
+for (const name of ['web', '*'])
+  t.test(`a quota for all callers keeps a revoked caller closed, if a sameness group allows ${name}`, async t => {
+    const intentions = (fields: object) => ServiceIntentions.parse({ kind: 'service-intentions', ...fields })
+    const forAll = intentions({ name: '*', sources: [{ name: '*', peer: 'east', action: 'allow' }] })
+    forAll.sources.push(revocationOf({ name: 'web', peer: 'east' }))
+    const entriesWith = (api: ServiceIntentions) =>
+      withIntentions(
+        {
+          partition: 'default',
+          exports: undefined,
+          intentions: service => ({ api, '*': forAll })[service],
+          samenessGroup: () => SamenessGroup.parse({ kind: 'sameness-group', name: 'one', members: [{ peer: 'east' }] }),
+          resolver: () => undefined,
+          defaults: () => undefined,
+          protocol: () => 'http',
+          isService: () => false,
+        } as ShareEntries,
+        new Map(),
+      ) as ShareEntries
+    const access = (entries: ShareEntries) =>
+      ['web', 'job'].map(caller => new EffectiveAccess(entries).of({ name: caller, peer: 'east' }, 'api').requests)
+
+    const before = entriesWith(intentions({ name: 'api', sources: [{ name, samenessGroup: 'one', action: 'allow' }] }))
+    t.same(access(before), ['none', 'all'], 'before')
+    const [, changed] = share(before, ['api'], [{ name: '*', peer: 'east' }], { limits: { requestsPerSecond: 10 } })
+    t.same(access(entriesWith(asWritten(changed as ServiceIntentions))), ['none', 'all'], 'after')
+  })
 
 t.test('whatever peers hold, each gets its reserve, and the capacity is never exceeded', async t => {
   const property = fc.property(

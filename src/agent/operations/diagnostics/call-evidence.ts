@@ -7,11 +7,13 @@ import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { identityOf } from '../../../mesh/diagnostics/problem-identity.ts'
 import type { ProblemKind } from '../../../mesh/diagnostics/problem-kinds.ts'
 import { type Problem, type Rates, shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
+import { mayImport } from '../../../mesh/authorization/imports.ts'
 import { lacksShare } from '../../../mesh/sharing/terms.ts'
 import { type ImportRow, isShared } from '../../../wire/sharing/imports.ts'
 import type { Subject } from '../../../wire/cluster/notified-problems.ts'
 import { type CallOutcome, outcomeLimits, type TrafficReport, trafficWindowMs } from '../../../wire/proxies/traffic-report.ts'
 import { VisibleTables } from '../../state/catalog/tables/visible-tables.ts'
+import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import { importRows } from '../../mesh/sharing/import-rows.ts'
 import { shareRows } from '../../mesh/sharing/share-rows.ts'
 import { sharingView } from '../../mesh/sharing/sharing-view.ts'
@@ -107,10 +109,13 @@ export class CallEvidence {
       const rows = this.#imports.get(nameKey(destination)) ?? []
       // Calls to a shared service may be refused because it is not imported, or is shared only with other callers.
       if (problem.kind === 'upstream-refusing') return rows.length === 0
-      // A mesh gateway needs no share of its own, because it forwards the calls of others.
-      const needsShare = this.#services.get(nameKey(service))!.traffic.kind === 'sidecar'
-      const isUnshared = (row: ImportRow) => needsShare && lacksShare(tables.peering(row.Peer).value?.terms, row.Service, service)
-      return rows.every(row => row.Consent === 'refused' || isUnshared(row))
+      // A mesh gateway needs no import or share of its own, because it forwards the calls of others.
+      if (this.#services.get(nameKey(service))!.traffic.kind !== 'sidecar') return rows.every(row => row.Consent === 'refused')
+      return rows.every(
+        ({ Service, Peer }) =>
+          !mayImport(storedImportsOf(Peer, tables), service, Service, Peer) ||
+          lacksShare(tables.peering(Peer).value?.terms, Service, service),
+      )
     }
     if (peer === '') return false
     this.#shares ??= new Set(

@@ -122,11 +122,13 @@ async function startVendor(t: Test, customers = 1) {
     },
     callUpstream: (status: 2 | 5, name = 'api') => (sidecar.metrics.requests('outbound', name).byClass[status].count += 1),
     /** Stores the terms with which the first customer shares its service `db`. */
-    importFor: (...callers: string[]) => {
+    shareWith: (...callers: string[]) => {
       const grants = callers.map(caller => ({ service: 'db', protocol: 'http' as const, caller }))
       const records = new PeeringRecords(agent.store, agent.parts.tables)
       return records.update('customer-0', current => ({ ...current!, terms: { grants, ended: [] } }))
     },
+    importFor: (...Callers: string[]) =>
+      api('PUT', '/v1/config', { Kind: 'imported-services', Name: 'customer-0', Services: [{ Name: 'db', Callers }] }),
     connect: () => (sidecar.metrics.connections('inbound').count += 1),
     restartSidecar: () => (sidecar = startSidecar()),
     problems: async () =>
@@ -193,16 +195,18 @@ t.test("a caller's failing upstream lasts like an app", async t => {
   t.strictSame(await pass(45), ['Ended upstream-failing'], 'a success ends it')
 })
 
-t.test("a caller's failing calls to a peer end with its own share, although other callers keep theirs", async t => {
-  const { pass, callUpstream, importFor, problems } = await startVendor(t)
-  await importFor('api', 'job')
-  await pass(150, () => callUpstream(5, 'db?peer=customer-0'), 30)
-  await pass(60)
-  t.match((await problems()).join('\n'), /critical upstream-failing: .* from api to db@customer-0/, 'the problem outlasts a pause')
-  await importFor('job')
-  t.ok((await pass(45)).includes('Ended upstream-failing'), 'its end is posted')
-  t.notMatch((await problems()).join('\n'), /upstream-failing/, 'check no longer fails for it')
-})
+for (const ended of ['share', 'import'])
+  t.test(`a caller's failing calls to a peer end with its own ${ended}, although other callers keep theirs`, async t => {
+    const { pass, callUpstream, shareWith, importFor, problems } = await startVendor(t)
+    await shareWith('api', 'job')
+    await importFor('api', 'job')
+    await pass(150, () => callUpstream(5, 'db?peer=customer-0'), 30)
+    await pass(60)
+    t.match((await problems()).join('\n'), /critical upstream-failing: .* from api to db@customer-0/, 'the problem outlasts a pause')
+    await (ended === 'share' ? shareWith : importFor)('job')
+    t.ok((await pass(45)).includes('Ended upstream-failing'), 'its end is posted')
+    t.notMatch((await problems()).join('\n'), /upstream-failing/, 'check no longer fails for it')
+  })
 
 t.test('a denial ends with the first allowed call, or with its share', async t => {
   const { pass, deny, answer, problems, plan, share } = await startVendor(t)

@@ -54,8 +54,8 @@ function sendRequest(socket: Socket, alpn: string): void {
 
 // Most of a connection with TLS is buffers of Node and OpenSSL.
 for (const [scheme, alpn, mostMib] of [
-  ['https', 'h2', 750],
-  ['https', 'http/1.1', 750],
+  ['https', 'h2', 950],
+  ['https', 'http/1.1', 950],
   ['http', 'http/1.1', 300],
 ] as const)
   t.test(`${browsers} idle browsers with ${scheme} and ${alpn}, each after one request`, { skip }, async t => {

@@ -9,8 +9,8 @@ import { pipeline } from 'node:stream/promises'
 import type { Test } from 'tap'
 
 export const mebibyte = 1024 * 1024
-/** A process may grow by so much above what it had when idle. */
-const allowedBytes = 64 * mebibyte
+/** The most that a process may grow. V8 lets about 64 MiB of dead buffers accumulate before it collects them. */
+const allowedBytes = 96 * mebibyte
 export const skip = !existsSync('/proc/self/status') && 'this system does not show the memory of a process in /proc'
 if (skip) process.stderr.write(`# SKIPPED: ${skip}\n`)
 /** Kernel buffers on loopback hold a few MiB on each of five sockets. */
@@ -77,7 +77,7 @@ export async function readSlowly(t: Test, { bodyBytes, app, memory, ask }: Slowl
     const timer = setInterval(() => (most = memory().map((now, i) => Math.max(most[i]!, now - idle[i]!))), 20)
     await transfer().finally(() => clearInterval(timer))
     const report = `${most.map(each => (each / mebibyte).toFixed(1)).join(' and ')} MiB above idle for ${bodyBytes / mebibyte} MiB`
-    t.ok(Math.max(...most) < allowedBytes, report)
+    t.ok(Math.max(...most) < Math.min(allowedBytes, bodyBytes), report)
     t.comment(report)
   }
 

@@ -48,6 +48,12 @@ async function answers(path: string): Promise<string> {
   return all.map(({ status, body }) => (status !== 200 ? status : body === 'second' ? 'api_v2' : 'api')).join()
 }
 const reach = (expected: string) => until(`both partners get ${expected}`, async () => (await answers('/v1')) === `${expected},${expected}`)
+/** The peer's sidecar uses its connections in turn, and those of a former route end only a moment after the change. */
+const reachOnly = (expected: string) =>
+  until(`all connections lead to ${expected}`, async () => {
+    for (let i = 0; i < 12; i++) if ((await answers('/v1')) !== `${expected},${expected}`) return false
+    return true
+  })
 const verdict = async (path: string) =>
   ((await west.api('GET', `/v1/isthmus/why?source=${web}&destination=api&path=${path}`)).json as any).Verdict
 
@@ -105,7 +111,7 @@ for (const [at, [kind, fields]] of Object.entries(routingsWithTerms).entries())
     await intend({ Action: 'allow' })
     await write(kind, 'api', fields)
     await share(['api_v2'], partners, { Replace: true })
-    await reach('api_v2')
+    await reachOnly('api_v2')
     await intend({ Action: 'allow' }, requiresLogin)
     t.equal(await statuses('/v1'), '403,403', 'the entry requires a token')
     t.equal(await statuses('/v1', { 'x-isthmus-called': 'api quota /v1' }), '403,403', 'a forged header changes nothing')

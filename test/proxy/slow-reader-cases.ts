@@ -9,7 +9,7 @@ import { pipeline } from 'node:stream/promises'
 import type { Test } from 'tap'
 
 export const mebibyte = 1024 * 1024
-/** The most that a process may grow. V8 lets about 64 MiB of dead buffers accumulate before it collects them. */
+/** The most that a process may grow above its idle size, whatever the size of the body. */
 const allowedBytes = 96 * mebibyte
 export const skip = !existsSync('/proc/self/status') && 'this system does not show the memory of a process in /proc'
 if (skip) process.stderr.write(`# SKIPPED: ${skip}\n`)

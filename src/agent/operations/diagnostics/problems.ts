@@ -55,8 +55,8 @@ export function problemsOf({ services }: TrafficRows, cluster: ClusterFacts, oth
   const ofOwnApp = (rows: ServiceRows) => ofApp(rows, timedOut)
   const ofCalls = (rows: ServiceRows) => ofUpstreams(rows, cutOff)
   for (const rows of services)
-    for (const of of [ofOwnProxies, ofOwnApp, ofDenials, ofClosed, ofCalls])
-      for (const each of of(rows)) {
+    for (const find of [ofOwnProxies, ofOwnApp, ofDenials, ofClosed, ofCalls])
+      for (const each of find(rows)) {
         // Kubernetes may report the same denied call. Keep one problem, with the Kubernetes advice, which names the resource that would allow
         // it.
         const known = each.kind === 'intention-missing' ? recorded.get(`${each.source} ${each.destination}`) : undefined

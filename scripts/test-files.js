@@ -1,5 +1,4 @@
 // Names the test files of each suite, as paths under dist.
-import { execFileSync } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, relative, resolve } from 'node:path'
 
@@ -56,11 +55,3 @@ export function slowTests({ deep = false } = {}) {
 }
 
 export const testsWithLatencyTargets = () => testFiles().filter(file => /support\/(?:speed|paced-traffic)\.js/.test(read(file)))
-
-/** Tests in the folders that mirror those of changed sources, and changed tests. */
-export function testsBesideChanges() {
-  const git = (...words) => execFileSync('git', words, { cwd: root, encoding: 'utf8' }).split('\n').filter(Boolean)
-  const changed = [...git('diff', '--name-only', '--relative', 'HEAD'), ...git('ls-files', '--others', '--exclude-standard')]
-  const folders = new Set(changed.filter(path => /^(?:src|test)\/.+\.ts$/.test(path)).map(path => dirname(path).replace(/^src/, 'test')))
-  return testFiles().filter(file => folders.has(dirname(file).slice('dist/'.length)))
-}

@@ -3,11 +3,12 @@ import { spawn } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { InvalidArgumentError, program } from 'commander'
+import { testsOfChanges } from './changed-tests.js'
 import { runJobs } from './runner/pool.js'
 import { printList, printTotal, sumOf } from './runner/report.js'
 import { testJob } from './runner/test-job.js'
 import { buildTestBundle } from './test-bundle/build.js'
-import { compiledTest, quickTests, slowTests, testFiles, testsBesideChanges, testsWithLatencyTargets } from './test-files.js'
+import { compiledTest, quickTests, slowTests, testFiles, testsWithLatencyTargets } from './test-files.js'
 
 function parseRounds(text) {
   if (!/^[1-9]\d{0,3}$/.test(text)) throw new InvalidArgumentError('Give a number from 1 to 9999, as in --stress 10.')
@@ -21,7 +22,7 @@ const options = program
   .option('--slow', 'run only the files of test/slow.txt')
   .option('--deep', 'run all files with large counts, soak tests and longer timeouts')
   .option('--timed', 'run the files that have latency targets one at a time, and enforce the targets')
-  .option('--changed', 'run the tests beside files that differ from the last commit')
+  .option('--changed', 'run the tests of the files that differ from the last commit')
   .option('--bundled', 'load src from a bundle, as a run of a whole suite does')
   .option('--stress <rounds>', 'repeat the files while other processes keep every processor busy', parseRounds)
   .option('--results <file>', 'write the counts and times of each file as JSON')
@@ -30,9 +31,17 @@ const options = program
   .opts()
 const { deep, timed, stress } = options
 
+function changedTests() {
+  const { tests, untested } = testsOfChanges()
+  printList('Found no test for these changed files', untested)
+  if (tests.length > 0) return tests
+  console.error(`${untested.length > 0 ? 'No test ran' : 'No file differs from the last commit'}. Name the tests instead: npm test -- FILE`)
+  process.exit(1)
+}
+
 function chooseTests() {
   if (program.args.length > 0) return program.args.map(compiledTest)
-  if (options.changed) return testsBesideChanges()
+  if (options.changed) return changedTests()
   if (timed) return testsWithLatencyTargets()
   if (deep || options.all) return [...slowTests({ deep }), ...quickTests()]
   return options.slow ? slowTests() : quickTests()
@@ -45,10 +54,6 @@ function keepProcessorsBusy() {
 }
 
 const chosen = chooseTests()
-if (options.changed && chosen.length === 0) {
-  console.log('No test lies beside a file that differs from the last commit.')
-  process.exit(0)
-}
 // Source maps add a quarter to the time in which a file loads, so a run of a whole suite names lines of dist.
 const sourceMaps = program.args.length > 0 || options.changed
 const usesBundle = (options.bundled || !(sourceMaps || deep || timed)) && !process.env.NODE_V8_COVERAGE

@@ -1,7 +1,7 @@
-// The scripts that decide whether CI passes: how a test file is counted, which failures get a second run, and when a build is skipped.
+// The scripts that decide whether CI passes: which tests run, how a test file is counted, which failures get a second run, and when a build is skipped.
 import { spawnSync } from 'node:child_process'
-import { readFileSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { globSync, readFileSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import t from 'tap'
 import { isAlive, until } from './support/processes.ts'
@@ -9,10 +9,11 @@ import { temporaryDirectory } from './support/temporary-directory.ts'
 
 const urlOf = (name: string) => pathToFileURL(`scripts/${name}.js`).href
 const { buildStage } = await import(urlOf('build-stage'))
+const { features, testsOf } = await import(urlOf('changed-tests'))
 const { runCommand } = await import(urlOf('runner/command'))
 const { rerunFailures } = await import(urlOf('runner/rerun'))
 const { testJob } = await import(urlOf('runner/test-job'))
-const { listedFiles } = await import(urlOf('test-files'))
+const { listedFiles, testFiles } = await import(urlOf('test-files'))
 
 function testFile(body: string): string {
   const file = join(temporaryDirectory('runner'), 'case.mjs')
@@ -67,6 +68,46 @@ t.test('--stress repeats a file, and fails if any run fails', async t => {
     'it says what it ran, and how to run the rest',
   )
   t.match(stdout, /case.mjs: 1 of 2 runs\n[^]*\n1 passed, 1 failed\n$/, 'it counts the failed runs')
+})
+
+t.test('--changed selects tests for a new file in every source folder', async t => {
+  const tests = testFiles()
+  const folders = new Set(globSync('src/*/**/*.{ts,tsx,css,proto}').map(dirname))
+  t.ok(folders.has('src/cli/commands/up'), 'nested folders are tried')
+  t.same(
+    [...folders].filter(folder => testsOf(`${folder}/new.ts`, tests).length === 0),
+    [],
+    'no folder is without tests',
+  )
+})
+
+t.test('--changed selects the tests of the changed feature', async t => {
+  const selects = (path: string, test: string) => t.ok(testsOf(path).includes(`dist/test/${test}.test.js`), `${path} selects ${test}`)
+  selects('src/mesh/access/keep-closed.ts', 'agent/mesh/sharing/writers-model')
+  selects('src/agent/apis/http/endpoints/kv/kv.ts', 'agent/apis/http/blocking')
+  selects('src/proxy/link/link-monitor.ts', 'proxy/link/simulation')
+  selects('src/lib/node-internals/direct-writer.ts', 'lib/direct-writer')
+  selects('src/index.ts', 'embedding')
+  selects('test/support/own-time.ts', 'e2e/main-job')
+  selects('docs/peering.md', 'docs')
+  t.same(testsOf('test/lib/text/hcl.test.ts'), ['dist/test/lib/text/hcl.test.js'], 'a test selects only itself')
+})
+
+t.test('the table of features names only files that exist', async t => {
+  const isStale = (start: string) => globSync(`${start}*`).length === 0
+  const starts = Object.entries<string[]>(features).flatMap(([source, tests]) => [source, ...tests.map(each => `test/${each}`)])
+  t.same(starts.filter(isStale), [])
+})
+
+t.test('--changed fails if it finds no test', async t => {
+  const git = join(temporaryDirectory('git'), 'git')
+  writeFileSync(git, `#!/bin/sh\n[ "$1" != diff ] || printf 'LICENSE\\0'`, { mode: 0o755 })
+  const env = { ...process.env, PATH: dirname(git) }
+  t.match(spawnSync(process.execPath, ['scripts/test.js', '--changed'], { encoding: 'utf8', env }), {
+    status: 1,
+    stdout: /Found no test for these changed files:\n {2}LICENSE/,
+    stderr: /No test ran/,
+  })
 })
 
 t.test('on Windows, the runner points to WSL', async t => {

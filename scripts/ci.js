@@ -2,12 +2,14 @@
 // This file starts before `npm ci`, so its static imports must need no package.
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, rmSync } from 'node:fs'
+import { cpus } from 'node:os'
 import { resolve } from 'node:path'
-import { runCommand } from './runner/command.js'
+import { commandsCpuS, runCommand } from './runner/command.js'
 import { runJobs } from './runner/pool.js'
 import { printList, printTotal, sumOf, timesOf } from './runner/report.js'
 import { rerunFailures } from './runner/rerun.js'
 import { testJob } from './runner/test-job.js'
+import { longestFirst, recordTimings } from './runner/timings.js'
 import { listedFiles, slowTests } from './test-files.js'
 
 process.env.PATH += ':/usr/sbin'
@@ -91,8 +93,9 @@ async function runAll() {
     }),
     ...step('the archive', 'scripts/release/try-archive.sh', { needs: ['a Node to bundle'] }),
     ...step('lint', 'npm run --silent lint'),
-    ...[...slowTests().filter(name => !onlyDeep.has(name)), ...variantTests].map(jobOf),
+    ...longestFirst([...slowTests().filter(name => !onlyDeep.has(name)), ...variantTests]).map(jobOf),
   ])
+  recordTimings(rest)
   return rerunFailures([...first, ...quick, ...envoy, ...rest], listedFiles('test/rerun.txt'), async name => {
     console.log(`== ${name} again, alone`)
     return (await runJobs([jobOf(name)]))[0]
@@ -114,6 +117,8 @@ function runReleaseSteps() {
   ])
 }
 
+const machineBusyS = () => cpus().reduce((sum, { times }) => sum + times.user + times.nice + times.sys + times.irq, 0) / 1000
+const busyBeforeS = machineBusyS()
 const results = await (process.argv.includes('--release-steps') ? runReleaseSteps() : runAll())
 const files = results.filter(({ name }) => name.startsWith('dist/'))
 const top = field =>
@@ -133,5 +138,7 @@ for (const { name, fail, details, firstFailure } of results) {
   if (firstFailure !== undefined) console.log(`\nFLAKY: ${name} passed when run again. Its first failure:\n${firstFailure}`)
   if (fail > 0) console.log(`\nFAILED: ${name}\n${details.slice(-4000)}`)
 }
-console.log(`\nTotal: ${(process.uptime() / 60).toFixed(1)} minutes`)
+const minutes = seconds => (seconds / 60).toFixed(1)
+console.log(`\nTotal: ${minutes(process.uptime())} minutes`)
+console.log(`CPU-minutes: ${minutes(commandsCpuS)} in the steps and tests, ${minutes(machineBusyS() - busyBeforeS)} on the whole machine`)
 process.exitCode = printTotal(results, { withSkipped: false })

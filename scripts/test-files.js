@@ -24,7 +24,7 @@ export function testFiles() {
   return names.map(name => join('dist', 'test', name)).sort()
 }
 
-/** The files that a list such as test/slow.txt names, in its order. */
+/** The files that a list such as test/slow.txt names. */
 export function listedFiles(list) {
   const [all, listed] = [testFiles(), new Set()]
   for (const line of read(list).match(/^[^#\s]+/gm)) {

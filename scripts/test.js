@@ -7,6 +7,7 @@ import { testsOfChanges } from './changed-tests.js'
 import { runJobs } from './runner/pool.js'
 import { printList, printTotal, sumOf } from './runner/report.js'
 import { testJob } from './runner/test-job.js'
+import { longestFirst, recordTimings } from './runner/timings.js'
 import { buildTestBundle } from './test-bundle/build.js'
 import { compiledTest, quickTests, slowTests, testFiles, testsWithLatencyTargets } from './test-files.js'
 
@@ -53,9 +54,10 @@ function keepProcessorsBusy() {
     spawn('sh', ['-c', `while kill -0 ${process.pid}; do :; done`], { stdio: 'ignore', detached: true }).unref()
 }
 
-const chosen = chooseTests()
+const chosen = longestFirst(chooseTests())
+const isWholeSuite = program.args.length === 0 && !options.changed
 // Source maps add a quarter to the time in which a file loads, so a run of a whole suite names lines of dist.
-const sourceMaps = program.args.length > 0 || options.changed
+const sourceMaps = !isWholeSuite
 const usesBundle = (options.bundled || !(sourceMaps || deep || timed)) && !process.env.NODE_V8_COVERAGE
 const bundled = usesBundle ? await buildTestBundle() : undefined
 let jobs
@@ -80,6 +82,8 @@ function printScope(results) {
 
 if (stress) keepProcessorsBusy()
 const results = await runJobs(Array.from({ length: stress ?? 1 }, () => jobs).flat())
+// The excluded runs do more work than CI, or do it under other conditions.
+if (isWholeSuite && !(deep || timed || stress || process.env.NODE_V8_COVERAGE)) recordTimings(results)
 if (options.results) writeFileSync(options.results, JSON.stringify(results))
 
 const failures = results.filter(result => result.fail > 0).map(result => result.name)

@@ -13,6 +13,7 @@ const { features, testsOf } = await import(urlOf('changed-tests'))
 const { runCommand } = await import(urlOf('runner/command'))
 const { rerunFailures } = await import(urlOf('runner/rerun'))
 const { testJob } = await import(urlOf('runner/test-job'))
+const { longestFirst, publishTimings, recordTimings } = await import(urlOf('runner/timings'))
 const { listedFiles, testFiles } = await import(urlOf('test-files'))
 
 function testFile(body: string): string {
@@ -108,6 +109,27 @@ t.test('--changed fails if it finds no test', async t => {
     stdout: /Found no test for these changed files:\n {2}LICENSE/,
     stderr: /No test ran/,
   })
+})
+
+t.test('published timings order the files', async t => {
+  const tests = Object.fromEntries(['short', 'long', 'kept', 'failed'].map(name => [`${name}.test.ts`, '']))
+  const before = 'test/deleted.test.ts 90 1\ntest/kept.test.ts 40 2\n<<<<<<< damaged\ntest/short.test.ts 99 9\n'
+  const root = t.testdir({ dist: {}, test: { ...tests, 'timings.txt': before } })
+  const named = (name: string) => `dist/test/${name.replace(/@|$/, '.test.js$&')}`
+  const result = (name: string, elapsedS: number, cpuS: number, fail = 0) => ({ name: named(name), elapsedS, cpuS, fail })
+  t.equal(publishTimings(root), 0, 'nothing is published before a run')
+  recordTimings([result('short', 0.44, 0.31), result('failed', 900, 1, 1)], root)
+  recordTimings([result('long', 123.4, 5.67), result('long@in-process', 61.2, 3)], root)
+  publishTimings(root)
+  t.same(
+    readFileSync(join(root, 'test/timings.txt'), 'utf8').match(/^[^#\n].*/gm),
+    ['test/kept.test.ts 40 2', 'test/long.test.ts 120 5.7', 'test/long.test.ts@in-process 61 3', 'test/short.test.ts 0.4 0.3'],
+    'the times of both runs are rounded, without failed and deleted files',
+  )
+  const order = ['long', 'long@in-process', 'kept', 'new', 'short'].map(named)
+  t.same(longestFirst(order.toReversed(), root), order, 'the longest file is first, and a new one is in between')
+  rmSync(join(root, 'test/timings.txt'))
+  t.same(longestFirst(order, root), order, 'without timings, all files still run')
 })
 
 t.test('on Windows, the runner points to WSL', async t => {

@@ -11,6 +11,8 @@ const cleanUpMs = 30_000
 const groups = new Set()
 let isInterrupted = false
 const untilExit = new Promise(() => {})
+/** The CPU time of all commands that have ended. */
+export let commandsCpuS = 0
 
 function signalGroup(pid, signal) {
   try {
@@ -67,5 +69,7 @@ export async function runCommand(command, { env = process.env, timeoutS, isLive 
   clearTimeout(timer)
   if (code !== 0) problem ??= `it ended with ${signal ?? `exit code ${code}`}`
   const seconds = [...(await times).matchAll(/(\d+)m([\d.,]+)s/g)].map(([, m, s]) => m * 60 + Number(s.replace(',', '.')))
-  return { ...printed, problem, elapsedS: (performance.now() - beganMs) / 1000, cpuS: seconds.reduce((sum, each) => sum + each, 0) }
+  const cpuS = seconds.reduce((sum, each) => sum + each, 0)
+  commandsCpuS += cpuS
+  return { ...printed, problem, elapsedS: (performance.now() - beganMs) / 1000, cpuS }
 }

@@ -219,7 +219,7 @@ await t.test("resolve gives this host's port, and the service behind each of its
   for (const target of [...ofPort, VirtualAddress, `${VirtualAddress}:80`, 'api.virtual.vendor.consul.', 'api.vendor.example'])
     t.strictSame(await acme.run(`resolve ${target}`), { code: 0, stdout: 'api@vendor\n', stderr: '' }, target)
 
-  const noPort = /no port on this host.*: isthmus import api@vendor --listen auto/
+  const noPort = /no (?:registered )?port on this host/
   t.match(await acme.run('resolve api@vendor', acme.server), refused(noPort), "another host's port is not printed")
   t.match(await acme.run(`resolve ${apiPort}`, acme.server), refused(/leads to no service on this host/))
   const mistakes = {

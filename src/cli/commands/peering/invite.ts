@@ -19,6 +19,7 @@ import { type PartnerStatus, type Status, statusPath } from '../../../wire/views
 import { printAccess, printWarnings } from '../../access-report.ts'
 import { type AgentCall, agentCommand, durationText, say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
+import { runWithPort, servesAppsAndPorts } from '../../host-operation.ts'
 import { isMissing, printNotes } from '../../known-names.ts'
 import { poll } from '../../poll.ts'
 import { readImports } from '../sharing/import-list.ts'
@@ -28,6 +29,8 @@ interface AcceptFlags {
   renew?: boolean
   invitedAs?: string | undefined
 }
+
+type Connection = Pick<AgentCall, 'client' | 'sameAgent'>
 
 export const invitedAsFlag = ['--invited-as <name>', 'confirm that an invitation for this other name is meant for this cluster'] as const
 
@@ -55,8 +58,9 @@ export function registerInvite(program: Command, context: CliContext): void {
         context,
         made.Warnings.map(each => withFlags(withCommands(each, made.Commands), call)),
       )
+      const next = isAgain ? `isthmus status ${name}${call.sameAgent}` : await shareStep(call, name, made.Version)
       context.stderr.write(
-        `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\n${isAgain ? 'Its first lines have the commands for a host that runs already.\n' : ''}Next: ${isAgain ? `isthmus status ${name}` : shareStep(name, made.Version)}${call.sameAgent}\n`,
+        `Send the invitation to ${name} over a private channel. It works once, until ${made.ExpiresAt}.\n${isAgain ? 'Its first lines have the commands for a host that runs already.\n' : ''}Next: ${next}\n`,
       )
       if (made.Access) printAccess(call, [made.Access])
       if (made.Access?.IsEnforced === false) throw new UserError('A proxy named above may still accept the former keys. Stop that proxy.')
@@ -96,7 +100,7 @@ export async function accept(
   invitation: Invitation,
   { name = invitation.inviter, renew, invitedAs }: AcceptFlags,
 ): Promise<string> {
-  const { client } = call
+  const { client, sameAgent } = call
   const list = () => client.json('GET', '/v1/peerings')
   const peerings = await doing('listing peerings', list())
   const same = peerings.find(each => each.PeerID === invitation.token.peerId && each.State === 'ACTIVE')
@@ -104,21 +108,21 @@ export async function accept(
   if (same && renewed && renewed.PeerServerName !== same.PeerServerName)
     throw new UserError(
       `The invitation comes from your peer ${same.Name}, which would replace ${name} and get its access. The invitation is still unused.\n` +
-        `To renew ${same.Name}: isthmus accept FILE --name ${same.Name} --renew`,
+        `To renew ${same.Name}: isthmus accept FILE --name ${same.Name} --renew${sameAgent}`,
     )
   if (same && !renewed)
-    return `Already connected to ${same.Name}, so nothing was changed. To use a newer invitation: isthmus accept FILE --renew`
+    return `Already connected to ${same.Name}, so nothing was changed. To use a newer invitation: isthmus accept FILE --renew${sameAgent}`
   if (await hasRefusedKeys(client, invitation))
     throw new UserError(
       `${name} refuses the keys of this host, because a copy may have them. The invitation is still unused.\n` +
-        'If you are sure that it comes from that partner, replace the keys, and repeat this command: isthmus replace-keys',
+        `If you are sure that it comes from that partner, replace the keys, and repeat this command: isthmus replace-keys${sameAgent}`,
     )
   const isKnown = peerings.some(each => each.Name === name)
   if (!renew && (isKnown || (await hasAccess(client, name))))
     throw new UserError(
       `The name ${name} ${isKnown ? 'belongs to a peer' : 'has shares or imports'} here, and anyone can put a name into an invitation.\n` +
-        'For a new partner: isthmus accept FILE --name OTHER_NAME\n' +
-        `If you are sure that it comes from the same partner: isthmus accept FILE --name ${name} --renew`,
+        `For a new partner: isthmus accept FILE --name OTHER_NAME${sameAgent}\n` +
+        `If you are sure that it comes from the same partner: isthmus accept FILE --name ${name} --renew${sameAgent}`,
     )
   const path = apiPath('/v1/peering/*', name)
   const body = { PeerName: name, PeeringToken: invitation.peeringToken, InvitedAs: invitedAs }
@@ -130,22 +134,22 @@ export async function accept(
     throw new UserError(explain(error, invitation), 1, { cause: error })
   })
   printWarnings(call, Warnings, Commands)
-  if (OtherName) return `The invitation is accepted, as a second name for ${OtherName}.\nNext: isthmus status ${name}`
+  const status = `Next: isthmus status ${name}${sameAgent}`
+  if (OtherName) return `The invitation is accepted, as a second name for ${OtherName}.\n${status}`
   const isActive = async () => (await list()).some(each => each.Name === name && each.State === 'ACTIVE')
-  if (IsHeld || !(await poll(isActive))) return unconnectedText(client, name)
+  if (IsHeld || !(await poll(isActive))) return unconnectedText(call, name)
   const { own, partner, isConnected } = await demandAcceptedKeys(client, name)
-  if (!isConnected) return unconnectedText(client, name)
+  if (!isConnected) return unconnectedText(call, name)
   const connected = `Connected to ${name}.`
-  if (renew && (await hasAccess(client, name).catch(() => false))) return `${connected}\nNext: isthmus status ${name}`
-  const use = isKubernetesBuild(own) ? '--for YOUR_SERVICE' : '--listen PORT'
-  return `${connected}\nNext: isthmus import SERVICE@${name} ${use}\n  or: ${shareStep(name, own, partner)}`
+  if (renew && (await hasAccess(client, name).catch(() => false))) return `${connected}\n${status}`
+  return `${connected}\nNext: ${await callStep(call, name, own)}\n  or: ${await shareStep(call, name, own, partner)}`
 }
 
-async function unconnectedText(client: AgentClient, name: string): Promise<string> {
+async function unconnectedText({ client, sameAgent }: Connection, name: string): Promise<string> {
   // The token may lack the permission.
   const status = await client.json('GET', statusPath).catch(() => undefined)
   const hold = status?.Partners.find(each => each.Name === name)?.Problems.find(each => each.Kind === 'peer-held')
-  const cause = hold ? visible(hold.Text) : 'To find the cause: isthmus check'
+  const cause = hold ? visible(hold.Text) : `To find the cause: isthmus check${sameAgent}`
   return `The invitation is accepted, but ${name} is not connected yet. ${cause}`
 }
 
@@ -175,9 +179,18 @@ async function demandAcceptedKeys(client: AgentClient, name: string) {
   return { own: status?.Version, partner: partner?.Version, isConnected: (partner?.State ?? 'connected') === 'connected' }
 }
 
-function shareStep(peer: string, ownVersion: string | undefined, peerVersion?: string): string {
-  const app = isKubernetesBuild(ownVersion) ? '' : ' --app http://localhost:PORT'
-  return `isthmus share SERVICE${app} --with ${isKubernetesBuild(peerVersion) ? 'ITS_SERVICE@' : ''}${peer}`
+async function callStep({ client, sameAgent }: Connection, peer: string, ownVersion: string | undefined): Promise<string> {
+  if (isKubernetesBuild(ownVersion)) return `isthmus import SERVICE@${peer} --for YOUR_SERVICE${sameAgent}`
+  if (await servesAppsAndPorts(client)) return `isthmus import SERVICE@${peer} --listen PORT${sameAgent}`
+  return runWithPort('YOUR_SERVICE', `SERVICE@${peer}`, 'PORT', sameAgent)
+}
+
+async function shareStep({ client, sameAgent }: Connection, peer: string, ownVersion?: string, peerVersion?: string): Promise<string> {
+  const isOfPods = isKubernetesBuild(ownVersion)
+  const hasApps = !isOfPods && (await servesAppsAndPorts(client))
+  // A bare peer name admits only the caller `host`. Pods and separate sidecars call under their own names.
+  const caller = isKubernetesBuild(peerVersion) || !(isOfPods || hasApps) ? `ITS_SERVICE@${peer}` : peer
+  return `isthmus share SERVICE${hasApps ? ' --app http://localhost:PORT' : ''} --with ${caller}${sameAgent}`
 }
 
 async function hasAccess(client: AgentClient, peer: string): Promise<boolean> {

@@ -4,6 +4,7 @@ import { podCallersNote } from '../../../mesh/catalog/kubernetes.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { say, type AgentCall } from '../../command.ts'
+import { runWithPort } from '../../host-operation.ts'
 import { printNotes } from '../../known-names.ts'
 import { poll } from '../../poll.ts'
 import { noAddress } from '../../../lib/net/address.ts'
@@ -61,9 +62,10 @@ export async function printImportSteps(
   const service = /[*,]/.test(args.join()) ? 'SERVICE' : args[0]
   for (const [caller, peer] of pods)
     say(context, `Next, at ${peer}: the pods of ${caller} call the host name ${service}.virtual.${datacenter}.consul`)
-  for (const peer of peers)
-    say(
-      context,
-      `${hostService}@${peer} stands for the programs that use the port which ${peer} opens.\nNext, at ${peer}: isthmus import ${service}@${datacenter} --listen ${port ?? 'PORT'}`,
-    )
+  for (const peer of peers) {
+    say(context, `${hostService}@${peer} stands for the programs that use the port which ${peer} opens.`)
+    say(context, `Next, at ${peer}: isthmus import ${service}@${datacenter} --listen ${port ?? 'PORT'}`)
+    // A peer does not say how it was set up.
+    say(context, `  or, if it has not run "up": ${runWithPort(hostService, `${service}@${datacenter}`, port ?? 'PORT')}`)
+  }
 }

@@ -18,7 +18,7 @@ import type { CliContext } from '../../../context.ts'
 import { isAgentHere } from '../../../host-operation.ts'
 import { connectionHeading } from '../../../http-flags.ts'
 import { printNotes } from '../../../known-names.ts'
-import { callableName, demandKnown, describeHost, noPortText, portTo, readLocalPorts } from '../../sharing/resolve/lookup.ts'
+import { callableName, demandKnown, describeHost, importAdvice, portTo, readLocalPorts } from '../../sharing/resolve/lookup.ts'
 
 export interface ServicePort extends HostPort {
   /** The protocol of the service. Empty if it is not known yet. */
@@ -41,7 +41,7 @@ export async function openServicePort(
     const url = shellWord(`http://${hostPort(port.host, port.port)}${path}`)
     throw new UserError(`Cannot check that ${shown(name)} speaks HTTP: ${messageOf(error)}\nIf it does, run: isthmus load ${url}`)
   })
-  if (service) demandKnown(service)
+  if (service) demandKnown(service, call)
   if (service?.Protocol === 'tcp')
     throw new UserError(
       `${shown(name)} is a tcp service, and this command sends only HTTP and gRPC. Use a load generator for its protocol, such as pgbench, at the address of: isthmus resolve ${shellWord(shown(name))}${sameAgent}`,
@@ -54,7 +54,7 @@ export async function openServicePort(
   if (flags.as !== undefined) return { protocol, ...(await startSidecar(name, [`--as=${flags.as}`, ...connectionFlags(command)], context)) }
   const host = await callableName(call, name)
   if (host) return { host, port: 80, protocol, close: () => Promise.resolve() }
-  const absence = name.peer === '' ? `${shown(name)} has no port on this host.` : noPortText(name, call)
+  const absence = (await importAdvice(name, call)) ?? `${shown(name)} has no port on this host.`
   throw new UserError(`${absence}\nTo call without a port, add --as CALLER, with a local service that may call it.`)
 }
 

@@ -20,6 +20,7 @@ import type { Wire } from '../../../../lib/wire-form.ts'
 import type { Upstream } from '../../../../mesh/catalog/service.ts'
 import type { AgentService } from '../../../../wire/api/agent.ts'
 import type { AgentCall } from '../../../command.ts'
+import { servesAppsAndPorts } from '../../../host-operation.ts'
 import { hostOfClient } from '../../up/host.ts'
 import { awaitNames } from '../../up/names/import-names.ts'
 
@@ -82,10 +83,10 @@ export function nameOf({ Service, Peer, Partition }: ResolvedName): UpstreamName
 }
 
 /** Throws if the cluster does not know the service. */
-export function demandKnown(found: ResolvedName): void {
+export function demandKnown(found: ResolvedName, { sameAgent }: AgentCall): void {
   if (found.Problem === undefined) return
   const next = found.Peer === '' ? 'the services: isthmus catalog services' : "your partners' services: isthmus import"
-  throw new UserError(`Cannot find ${shown(nameOf(found))}: ${found.Problem}. To list ${next}`)
+  throw new UserError(`Cannot find ${shown(nameOf(found))}: ${found.Problem}. To list ${next}${sameAgent}`)
 }
 
 /** Returns the name at which the programs of a host with `up --dns` can call a peer's service, at any port. */
@@ -93,8 +94,9 @@ export async function callableName(call: AgentCall, { service, peer }: UpstreamN
   return (await awaitNames(call, [{ peer, services: [service] }]))[0]
 }
 
-/** Says that a peer's service has no address on this host, and names the command that gives it one. */
-export function noPortText(name: UpstreamName, { client, context, sameAgent }: AgentCall): string {
+/** Says that a service has no address on this host, and names the command that gives it one. Undefined if this host has no such command. */
+export async function importAdvice(name: UpstreamName, { client, context, sameAgent }: AgentCall): Promise<string | undefined> {
+  if (name.peer === '' || !(await servesAppsAndPorts(client))) return undefined
   const command = `isthmus import ${shellWord(shown(name))}`
   return hostOfClient(client, context)?.settings.dns?.isHostWide
     ? `${shown(name)} is not shared with this host, or not imported for it. To import it: ${command} --for ${hostService}${sameAgent}`

@@ -14,9 +14,9 @@ import type { UpstreamName } from '../../../../mesh/snapshot/snapshot.ts'
 import type { ResolvedName } from '../../../../wire/sharing/resolved-name.ts'
 import { agentCommand, checkFormat, say, withFormat, type AgentCall } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
-import { demandOwnAgent } from '../../../host-operation.ts'
+import { demandOwnAgent, runWithPort } from '../../../host-operation.ts'
 import { printNotes } from '../../../known-names.ts'
-import { callableName, demandKnown, describeHost, nameOf, noPortText, portsAt, portTo, readLocalPorts, type LocalPort } from './lookup.ts'
+import { callableName, demandKnown, describeHost, importAdvice, nameOf, portsAt, portTo, readLocalPorts, type LocalPort } from './lookup.ts'
 
 const usage = 'Write SERVICE@PEER, a port, a virtual address or a host name; "isthmus status" lists them'
 
@@ -63,7 +63,7 @@ async function answer(target: string, call: AgentCall): Promise<Answer> {
   if (service && peer) return addressOf({ service, peer }, ports, call)
   const at = parseAddress(target)
   const isOfHost = at.host === '' || isLoopbackHost(at.host) || (isIP(at.host) !== 0 && !isVirtualAddress(at.host))
-  return isOfHost ? serviceAt(at, ports, client) : serviceNamed(at.host, ports, client)
+  return isOfHost ? serviceAt(at, ports, client) : serviceNamed(at.host, ports, call)
 }
 
 /** The host is empty for a bare port, and the port is 0 for a bare host. */
@@ -84,8 +84,11 @@ async function addressOf(name: UpstreamName, ports: readonly LocalPort[], call: 
   if (port) return { name, port, text: hostPort(port.host, port.port) }
   const wasFiltered = client.wasFiltered
   const details = await describeHost(client, hostOf(name))
-  if (details) demandKnown(details)
-  throw new UserError(noPortText(name, call) + hiddenPortsText(wasFiltered))
+  if (details) demandKnown(details, call)
+  const advice =
+    (await importAdvice(name, call)) ??
+    `${shown(name)} has no registered port on this host. To give a program one, as a local service that may call it: ${runWithPort('CALLER', shown(name), 'PORT', call.sameAgent)}`
+  throw new UserError(advice + hiddenPortsText(wasFiltered))
 }
 
 function serviceAt(at: HostPort, ports: readonly LocalPort[], client: AgentClient): Answer {
@@ -104,13 +107,13 @@ function serviceAt(at: HostPort, ports: readonly LocalPort[], client: AgentClien
   return { name: port.target, port, text: shown(port.target) }
 }
 
-async function serviceNamed(host: string, ports: readonly LocalPort[], client: AgentClient): Promise<Answer> {
-  const details = await describeHost(client, host)
+async function serviceNamed(host: string, ports: readonly LocalPort[], call: AgentCall): Promise<Answer> {
+  const details = await describeHost(call.client, host)
   if (details === undefined) throw new UserError(`${host} is neither a name nor a virtual address of a service. ${usage}`)
   const name = nameOf(details)
   const port = portTo(name, ports)
   // Anyone can make up a mesh name, whereas an imported host or a port stays assigned while the peer does not share the service.
-  if (port === undefined && parseMeshName(host) !== undefined) demandKnown(details)
+  if (port === undefined && parseMeshName(host) !== undefined) demandKnown(details, call)
   return { name, port, text: shown(name), details }
 }
 

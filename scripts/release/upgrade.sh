@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # The step `upgrade` of `npm run release:check`: builds the last two releases from their commits, and runs the tests that need them.
 set -euo pipefail
-previous=dedc0fac
-older=18b2707
+previous=b5b46fe2
+older=dedc0fac
 
 for commit in "$previous" "$older"; do
   directory=.build/releases/$commit

@@ -4,13 +4,13 @@
 export const version = '0.6.0'
 
 /** The last format in agent/state/catalog/open-store.ts. It is repeated here so that `isthmus version` does not load the store. */
-export const dataFormat = 11
+export const dataFormat = 12
 
 /** The protocol number that the processes of a cluster exchange. Each release raises it, along with the data format. */
 export const protocol = dataFormat
 
 /** The only other release that a cluster runs beside this one, for a rolling upgrade. */
-export const previousRelease = { version: '0.5.0', protocol: 10 } as const
+export const previousRelease = { version: '0.6.0', protocol: 11 } as const
 
 export function isTooOld(itsProtocol: number): boolean {
   return itsProtocol < previousRelease.protocol

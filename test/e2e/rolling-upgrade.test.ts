@@ -6,7 +6,6 @@ import t, { type Test } from 'tap'
 import { messageOf } from '../../src/lib/errors.ts'
 import { call, cliPath, until } from '../support/processes.ts'
 import { SteadyTraffic } from '../support/steady-traffic.ts'
-import { loggedIn, loginProvider, requiresLogin } from '../support/jwt-login.ts'
 import { startPartnershipOf, stopHosts } from '../support/scenes/up-hosts.ts'
 import { eastName, exchange, peeringActive, startTwoClusters } from '../support/scenes/two-clusters.ts'
 
@@ -99,40 +98,6 @@ t.test('a pair of hosts upgrades under load', { skip }, async t => {
   for (const host of [vendor, acme]) await until('check passes', async () => (await host.run('check')).code === 0)
 })
 
-for (const outdated of ['gateway', 'second']) {
-  t.test(`a previous release as the ${outdated} of a route serves its share, but refuses calls that lose a new JWT`, { skip }, async t => {
-    const { program, upgrade } = installed(t, released!)
-    const scene = await startTwoClusters({ program })
-    t.teardown(() => scene.stop())
-    const { west, apiPort } = scene
-    const write = (entry: object) => west.api('PUT', '/v1/config', entry)
-    const Sources = [{ Name: 'web', Peer: eastName, Action: 'allow', Limits: { RequestsPerSecond: 1000 } }]
-    const statuses = async () => [(await call(apiPort, '/')).status, (await call(apiPort, '/', { headers: loggedIn })).status].join()
-    await west.proxy('second', 'sidecar', '--as', 'second', '--port', String(scene.apiApp.port), '--protocol', 'http')
-    await scene.allow('web', 'second')
-    await scene.intentions('api', Sources)
-    await write(loginProvider)
-    await write({ Kind: 'service-splitter', Name: 'api', Splits: [{ Weight: 100, Service: 'second' }] })
-
-    upgrade()
-    await west.restartAgent()
-    for (const name of west.proxies.keys()) if (name !== outdated) await west.restartProxy(name)
-    await until('check names the proxy', async () => (await west.cli('check')).stdout.includes('has not been upgraded'))
-    await scene.intentions('api', [...Sources, { Name: 'job', Peer: eastName, Action: 'allow' }])
-    t.equal(await statuses(), '200,200', 'a share from before the upgrade is served, although it loses its quota')
-    await write({ Kind: 'service-intentions', Name: 'api', JWT: requiresLogin, Sources })
-    await t.resolves(
-      until('all calls are refused', async () => (await statuses()) === '403,403'),
-      'a new JWT requirement closes the share',
-    )
-    await west.restartProxy(outdated)
-    await t.resolves(
-      until('only the token passes', async () => (await statuses()) === '403,200'),
-      'until the proxy is upgraded',
-    )
-  })
-}
-
 t.test('an older proxy is refused and named, until it is restarted', { skip }, async t => {
   const { program, upgrade } = installed(t, older!)
   const scene = await startTwoClusters({ program })
@@ -140,7 +105,7 @@ t.test('an older proxy is refused and named, until it is restarted', { skip }, a
   const { west } = scene
   upgrade()
   await west.restartAgent()
-  const refusal = 'runs a release before 0.5.0. Upgrade it.'
+  const refusal = 'runs a release before 0.6.0. Upgrade it.'
   await until('the proxies have asked', async () => [...west.proxies.values()].every(each => each.log().includes('answered 409')))
   const { code, stdout } = await west.cli('check')
   t.not(code, 0, 'check fails')

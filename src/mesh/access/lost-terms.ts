@@ -1,24 +1,18 @@
 /** Finds the terms of a called name that a route's target does not have itself, and that therefore depend on the proxies of the route. */
 import type { Term } from '../authorization/called-name.ts'
 import { keepsJwt } from '../authorization/stricter-jwt.ts'
-import { expiryMsOf } from '../config/intention-entry.ts'
 import { isWithinQuota } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
 import type { NameAccess, RouteAccess } from './partner-access.ts'
 import { keepsPaths } from './route-samples.ts'
 
-/** Shares that were made one after the other, for the same duration, count as ending together. */
-export const sameEndMs = 3_600_000
-
 export function termsOnlyAtName({ routes, unshared }: NameAccess, route: RouteAccess): Term[] {
   const { atTarget, rules } = route
   const atName = rules.find(each => each !== atTarget)
-  if (!atName || !atTarget || atTarget.requests === 'none') return []
-  if (atName.requests === 'none') return ['end']
+  if (!atName || !atTarget || atName.requests === 'none' || atTarget.requests === 'none') return []
   const [called, there] = [atName.source!, atTarget.source!]
   const editsRequests = routes.some(each => each.editsRequests)
   const isKept: Record<Term, boolean> = {
-    end: expiryMsOf(there) <= expiryMsOf(called) + sameEndMs,
     paths: keepsPaths(route, atName, atTarget) && !unshared.some(each => isSameName(each.target, route.target)),
     jwt: keepsJwt(called, there, editsRequests),
     quota: isWithinQuota(there.limits, called.limits),

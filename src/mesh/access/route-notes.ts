@@ -5,7 +5,7 @@ import { quotaText } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
 import { requestTermsOf, remainingText } from '../sharing/shares.ts'
 import { callerText, type MayRead } from './access-text.ts'
-import { sameEndMs, termsOnlyAtName } from './lost-terms.ts'
+import { termsOnlyAtName } from './lost-terms.ts'
 import type { NameAccess, RouteAccess } from './partner-access.ts'
 import type { PartnerRoute } from './partner-routes.ts'
 import { refusedSample } from './route-samples.ts'
@@ -36,7 +36,10 @@ export function unenforcedNotes(access: NameAccess, context: NoteContext): strin
     .flatMap(route => termsOnlyAtName(access, route).flatMap(term => lossText(access, route.target, term, context) ?? []))
 }
 
-const termNames: Record<Term, string> = { end: 'intention', paths: 'intention', jwt: 'JWT requirement', quota: 'quota' }
+/** Shares that were made one after the other, for the same duration, count as ending together. */
+const sameEndMs = 3_600_000
+
+const termNames: Record<Term, string> = { paths: 'intention', jwt: 'JWT requirement', quota: 'quota' }
 
 /** Describes what becomes of a term that only the called name has. Undefined if the proxies enforce it. */
 export function lossText({ name, caller }: NameAccess, target: string, term: Term, context: NoteContext): string | undefined {
@@ -46,7 +49,7 @@ export function lossText({ name, caller }: NameAccess, target: string, term: Ter
   const effect = proxy.refusesCalls
     ? `cannot be checked at ${to}, so the calls that go there are refused`
     : `is not enforced on calls that go to ${to}`
-  return `${what} ${effect}, because ${proxy.text}; use a current proxy of isthmus, or restrict ${to} in the same way`
+  return `${what} ${effect}, because ${proxy.text}; use a proxy of isthmus, or restrict ${to} in the same way`
 }
 
 /** Returns the routes of an exported name that lead to another service, or edit the request. */

@@ -12,8 +12,8 @@ import { sourcesOf } from './intention-sources.ts'
 
 type Source = Intentions['sources'][number]
 
-/** `end` stands for a denial or an expiry, and `paths` also for methods and headers. */
-export type Term = 'end' | 'paths' | 'jwt' | 'quota'
+/** A restriction that an Envoy may be unable to enforce across a route. `paths` also stands for methods and headers. */
+export type Term = 'paths' | 'jwt' | 'quota'
 
 /** Describes a running proxy that should enforce a term of `name` on the peer's calls to `target`, but cannot. */
 export type IncapableProxy = (route: {

@@ -119,7 +119,7 @@ export function explainCalledName(
     return { step: 'intentions', state: 'ok', from, text: `${ruleOf(rule.source!)} lets it go on to ${self.service}${limit}` }
   }
   const text = `${ruleOf(rule.source!)} ${decision.unproven ? 'requires a valid token' : 'does not allow it'}`
-  const proxy = incapable(decision.unproven ? 'jwt' : rule.requests === 'some' ? 'paths' : 'end')
+  const proxy = decision.unproven ? incapable('jwt') : rule.requests === 'some' ? incapable('paths') : undefined
   if (proxy && !proxy.refusesCalls)
     return {
       step: 'intentions',

@@ -7,7 +7,7 @@ import { isSameName } from '../names/service-name.ts'
 import type { DiscoveryChain } from './discovery-chain.ts'
 import { isOwnTarget } from './exported.ts'
 
-/** Key in the Meta of a mesh gateway that reads the subset which a caller asks for. Envoys and gateways of release 0.5.0 do not have it. */
+/** Key in the Meta of a mesh gateway that reads the subset which a caller asks for. Envoys do not have it. */
 export const keepsSubsetsMeta = 'isthmus-keeps-subsets'
 
 const servedMeta = 'isthmus-subsets'

@@ -11,7 +11,6 @@ import { systemClock } from '../../lib/clock.ts'
 import { ClusterClock } from '../../lib/time/cluster-clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
-import { clientOnlyService } from '../../mesh/catalog/client-only.ts'
 import type { Asks, Resource, SyncMarker } from '../../mesh/snapshot/snapshot.ts'
 import { confirmsHeader, heldRevisionHeader, internalApi, snapshotHeartbeatMs, staleCacheSuffix } from '../../wire/proxies/internal-api.ts'
 import { nameChange, namesHeaders } from '../../wire/snapshots/name-subscriptions.ts'
@@ -76,8 +75,6 @@ function refusal(status: number | undefined, text: string, proxyId: string): { p
       problem: 'the agent is not an isthmus agent: run this proxy beside one, or an Envoy beside a Consul agent',
       code: 'unsupported',
     }
-  if (clientOnlyService(proxyId))
-    return { problem: 'the agent or its server runs a release without calls by name: upgrade it', code: 'unsupported' }
   return { problem: `${proxyId} is not registered with the agent: register it`, code: 'not-found' }
 }
 

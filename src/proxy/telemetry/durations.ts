@@ -3,15 +3,16 @@
  * accurate; a scrape adds them up to the few cumulative buckets of Prometheus.
  */
 import { registerCollected, type MetricDescription, type Registry } from '../../lib/metrics.ts'
-import { narrowBucketRatio } from '../../wire/proxies/traffic-report.ts'
 
 const scrapedBoundsMs = [0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000]
+
+/** The largest ratio of a bucket's bounds. After the bounds are rounded, the middle of a bucket is within 9% of every duration in it. */
+const bucketRatio = 1.16
 
 /** Upper bounds of the buckets, which include `scrapedBoundsMs`. One more bucket takes all longer requests. */
 export const durationBoundsMs: readonly number[] = [0.1, ...scrapedBoundsMs, 120_000].flatMap((toMs, i, all) => {
   const ratio = toMs / (all[i - 1] ?? toMs)
-  // The margin leaves room for rounding the bounds.
-  const length = Math.max(1, Math.ceil(Math.log(ratio) / Math.log(narrowBucketRatio - 0.02)))
+  const length = Math.max(1, Math.ceil(Math.log(ratio) / Math.log(bucketRatio)))
   return Array.from({ length }, (_, step) => Number((toMs / ratio ** (1 - (step + 1) / length)).toPrecision(3)))
 })
 

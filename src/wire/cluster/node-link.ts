@@ -5,7 +5,6 @@
  */
 import { hash } from 'node:crypto'
 import * as z from 'zod'
-import { previousRelease } from '../../lib/version.ts'
 import { HealthCheck } from '../../mesh/catalog/check.ts'
 import { Node } from '../../mesh/catalog/node.ts'
 import { NodeService } from '../../mesh/catalog/service.ts'
@@ -70,12 +69,10 @@ export const translateWanHeader = 'translate-wan-addrs'
  */
 export const Generations = z.object({
   generation: z.number().int().nonnegative(),
-  /** Always true: the agent understands `refusal` in the server's greeting. */
-  readsRefusal: z.boolean().optional(),
   /** The wall clock of the agent. */
   nowMs: z.number(),
-  /** See lib/version.ts. */
-  protocol: z.number().int().default(previousRelease.protocol),
+  /** See lib/version.ts. An agent that states none is too old. */
+  protocol: z.number().int().default(0),
 })
 export type Generations = z.infer<typeof Generations>
 

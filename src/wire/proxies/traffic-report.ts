@@ -14,9 +14,6 @@ export const trafficWindowMs = 10_000
 /** A request that takes longer than this counts as slow. The value is also a bucket bound of the duration histogram. */
 export const slowMs = 500
 
-/** The middle of a bucket whose bounds have at most this ratio is within 9% of every duration in it. Release 0.5.0 has wider buckets. */
-export const narrowBucketRatio = 1.18
-
 export const reportLimits = {
   upstreams: 256,
   callers: 64,
@@ -116,7 +113,7 @@ export const UpstreamCounts = CallCounts.extend({
   deniedBy: z.array(Target.extend({ count })).max(reportLimits.targets).optional(),
   /** The failover targets currently in use, named as in `isthmus why`. */
   failovers: z.array(name).max(reportLimits.targets).optional(),
-  /** The calls that went to other services, unless the upstream itself names a peer. Release 0.5.0 lists only the services of peers. */
+  /** The calls that went to other services, unless the upstream itself names a peer. */
   servedBy: Served.optional(),
   /** The requests that went to subsets, here or in peers. Those of peers are also in `servedBy`. */
   subsets: Served.optional(),

@@ -2,7 +2,7 @@
  * The protocol number and the features that a proxy declares in its snapshot request. A client agent relays no higher number than its own,
  * so the number of a stream holds for the proxy and its agent.
  */
-import { previousRelease, protocol } from '../../lib/version.ts'
+import { protocol } from '../../lib/version.ts'
 import { names } from '../../mesh/snapshot/resource-names.ts'
 import { confirmsHeader, relayedProcess } from '../proxies/internal-api.ts'
 import { namesHeader, parseNames } from './name-subscriptions.ts'
@@ -11,12 +11,8 @@ import type { HeardProxies } from '../proxies/traffic-report.ts'
 /** Header with a comma-separated list of capabilities. */
 export const capabilitiesHeader = 'x-isthmus-capabilities'
 
-/** Every supported proxy has these, so nothing here tests for them. They are sent because the agents of `previousRelease` do. */
-const ofEveryProxy = ['exposed-checks', 'quotas', 'request-normalization', 'app-settings', 'imported-hosts', 'partner-header']
-const ofIsthmusProxies = ['called-names', 'revoked-certificates', 'managed-apps', 'pinned-apps', 'request-overrides', 'queries']
-
 /**
- * Besides the protocol number, as in `protocol-11`, these names matter:
+ * Besides the protocol number, as in `protocol-12`, these names matter:
  * - `traffic-reports`: a proxy of isthmus. An agent's xDS clients, which are Envoys or gRPC libraries, lack it.
  * - `host-source`: it runs on Linux.
  * - `cached-plan`: it can restart from its cache after it was deregistered.
@@ -24,8 +20,8 @@ const ofIsthmusProxies = ['called-names', 'revoked-certificates', 'managed-apps'
  */
 export type Capabilities = ReadonlySet<string>
 
-const ofXdsClients = [...ofEveryProxy, 'host-source']
-const declarable = [...ofXdsClients, ...ofIsthmusProxies, 'traffic-reports', 'cached-plan']
+const ofXdsClients = ['host-source']
+const declarable = [...ofXdsClients, 'traffic-reports', 'cached-plan']
 const isOfThisHost = (name: string) => name !== 'cached-plan' && (name !== 'host-source' || process.platform === 'linux')
 
 export const ownCapabilities: Capabilities = new Set([...declarable.filter(isOfThisHost), `protocol-${protocol}`])
@@ -44,12 +40,10 @@ export function capabilitiesOf(header: (name: string) => string | undefined): Ca
   return isEnvoy ? found.add('envoy') : found
 }
 
-/** `previousRelease` states no number, and is recognized by its newest capability. */
+/** Returns 0 for a proxy that states no number. */
 export function protocolOf(capabilities: Iterable<string> = []): number {
-  const all = [...capabilities]
-  const stated = all.find(each => /^protocol-\d+$/.test(each))
-  if (stated) return Number(stated.slice('protocol-'.length))
-  return all.includes(isXdsClient(all) ? 'partner-header' : 'request-overrides') ? previousRelease.protocol : 0
+  const stated = [...capabilities].find(each => /^protocol-\d+$/.test(each))
+  return stated ? Number(stated.slice('protocol-'.length)) : 0
 }
 
 /** True if the proxy or its client agent has not been upgraded yet. */

@@ -17,13 +17,13 @@ export const ResourceLine = z.object({
   name: z.string().max(snapshotLineLimits.nameLength),
   version: z.string().max(1024),
   value: z.unknown(),
-  /** Replaces `value` in snapshots and caches of data format 10. */
+  /** Replaces `value` in caches of data format 10. */
   current: z.unknown().optional(),
   delta: Delta.optional(),
 })
 export type ResourceLine = z.infer<typeof ResourceLine>
 
-/** In snapshots and caches of data format 10, this follows the peer's name in an upstream that no import allows. */
+/** In caches of data format 10, this follows the peer's name in an upstream that no import allows. */
 const refusedPeerSuffix = ' (not imported)'
 
 const Sync = z.object({

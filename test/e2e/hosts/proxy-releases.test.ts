@@ -4,7 +4,7 @@ import { createInterface } from 'node:readline'
 import t from 'tap'
 import { internalApi } from '../../../src/wire/proxies/internal-api.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'
-import { dataFormat, protocol } from '../../../src/lib/version.ts'
+import { dataFormat, previousRelease, protocol } from '../../../src/lib/version.ts'
 import { capabilitiesHeader } from '../../../src/wire/snapshots/proxy-capabilities.ts'
 
 t.setTimeout(120_000)
@@ -42,7 +42,7 @@ const checkFails = (text: RegExp) =>
   })
 
 t.test('a proxy of the previous release is served, and fails check', async t => {
-  const stream = await connectProxy('api', 'traffic-reports,request-overrides,host-source')
+  const stream = await connectProxy('api', `traffic-reports,host-source,protocol-${previousRelease.protocol}`)
   t.equal(stream.statusCode, 200, 'it gets its snapshot')
   t.ok(await checkFails(/api-sidecar-proxy or its agent has not been upgraded/), 'check names it')
   stream.destroy()
@@ -51,11 +51,11 @@ t.test('a proxy of the previous release is served, and fails check', async t => 
 t.test('an older proxy is refused, and named by check and by a revocation', async t => {
   await server.cli('share', 'db', '--with', 'web@east')
   const refused = await connectProxy('db', 'traffic-reports,host-source')
-  t.match(String(await refused.toArray()), 'db-sidecar-proxy or its agent runs a release before 0.5.0. Upgrade it.', 'the refusal')
-  t.ok(await checkFails(/sidecar of db on host is refused[^]*runs a release before 0.5.0/), 'check names it')
+  t.match(String(await refused.toArray()), 'db-sidecar-proxy or its agent runs a release before 0.6.0. Upgrade it.', 'the refusal')
+  t.ok(await checkFails(/sidecar of db on host is refused[^]*runs a release before 0.6.0/), 'check names it')
   const { code, stdout, stderr } = await server.cli('unshare', 'db', '--with', 'web@east')
   t.not(code, 0, 'the revocation fails')
-  t.match(stdout + stderr, /sidecar of db on host is refused.*runs a release before 0.5.0/, 'and names the proxy')
+  t.match(stdout + stderr, /sidecar of db on host is refused.*runs a release before 0.6.0/, 'and names the proxy')
   t.notMatch((await server.cli('share', '--format', 'json')).stdout, '"active"', 'although it is stored')
 })
 

@@ -49,9 +49,11 @@ await t.test('the sidecars of an earlier release enforce an alias for calls with
   checkAlias(t, await startInstancesScene(t, { sidecars: released })),
 )
 
+// A peer may run an older release than the processes of one cluster may.
+const peer = process.env['OLDER_BIN'] ?? released
 const earlierParts: Record<string, Programs> = {
-  exporter: { west: released },
-  importer: { east: released },
+  exporter: { west: peer },
+  importer: { east: peer },
   'gateway among newer proxies': { gateway: released },
   'caller with a newer agent': { web: released },
 }

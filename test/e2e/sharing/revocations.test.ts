@@ -1,4 +1,4 @@
-// The files of two hosts open nothing that was revoked, whichever host lists it, and also after a restore. OLDER_BIN: 0.4.0.
+// The files of two hosts open nothing that was revoked, whichever host lists it, and also after a restore. OLDER_BIN: an earlier release.
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
@@ -165,28 +165,32 @@ await t.test('a single file', { skip: needsLinux('further loopback addresses') }
 
 const released = process.env['OLDER_BIN']
 
-await t.test('an upgrade reopens no revoked share', { skip: !released && 'set OLDER_BIN to the program of 0.4.0' }, async t => {
-  t.teardown(stopHosts)
-  const [host, files, [port]] = [hostNamed('vendor', released), directoryOfFiles(''), await freePorts(1)]
-  const backup = join(temporaryDirectory('backup'), 'backup.tgz')
-  const peers = ['revoked', 'departed', 'expired', 'open']
-  await host.up('--public', `127.0.0.1:${port}`, '--apply', files.path)
-  for (const name of peers) await host.must(`invite ${name}`)
-  await host.must(`snapshot save ${backup}`)
-  for (const name of peers) files.list(name, `with: ${name}${name === 'expired' ? ', for: 2s' : ''}`)
-  await host.must(`apply ${files.path}`)
-  await host.must('unshare api --with revoked,departed')
-  files.remove('departed')
-  await host.must(`apply ${files.path}`)
-  await says(host, /host@expired, which has ended/)
-  await host.stop()
+await t.test(
+  'an upgrade reopens no revoked share',
+  { skip: !released && 'set OLDER_BIN to the program of an earlier release' },
+  async t => {
+    t.teardown(stopHosts)
+    const [host, files, [port]] = [hostNamed('vendor', released), directoryOfFiles(''), await freePorts(1)]
+    const backup = join(temporaryDirectory('backup'), 'backup.tgz')
+    const peers = ['revoked', 'departed', 'expired', 'open']
+    await host.up('--public', `127.0.0.1:${port}`, '--apply', files.path)
+    for (const name of peers) await host.must(`invite ${name}`)
+    await host.must(`snapshot save ${backup}`)
+    for (const name of peers) files.list(name, `with: ${name}${name === 'expired' ? ', for: 2s' : ''}`)
+    await host.must(`apply ${files.path}`)
+    await host.must('unshare api --with revoked,departed')
+    files.remove('departed')
+    await host.must(`apply ${files.path}`)
+    await says(host, /host@expired, which has ended/)
+    await host.stop()
 
-  host.install(cliPath)
-  await host.up()
-  for (const name of peers) files.list(name, `with: [${name}, job@${name}]`)
-  await host.must(`apply ${files.path}`)
-  t.same(await openAt(host), ['host@open', 'job@open'], 'keeps closed what 0.4.0 has revoked or let expire')
-  await host.must(`snapshot restore ${backup}`)
-  await host.must(`apply ${files.path}`)
-  t.same(await openAt(host), ['host@open', 'job@open'], 'also after the restore of a backup from before')
-})
+    host.install(cliPath)
+    await host.up()
+    for (const name of peers) files.list(name, `with: [${name}, job@${name}]`)
+    await host.must(`apply ${files.path}`)
+    t.same(await openAt(host), ['host@open', 'job@open'], 'keeps closed what that release has revoked or let expire')
+    await host.must(`snapshot restore ${backup}`)
+    await host.must(`apply ${files.path}`)
+    t.same(await openAt(host), ['host@open', 'job@open'], 'also after the restore of a backup from before')
+  },
+)

@@ -411,7 +411,7 @@ class ReplacedServer extends MeshError {
  */
 export async function greet(session: ClientHttp2Session, seen: number, clock: Clock): Promise<Greeting> {
   const stream = session.request({ [constants.HTTP2_HEADER_METHOD]: 'POST', [constants.HTTP2_HEADER_PATH]: nodeApi.hello })
-  const hello: Generations = { generation: seen, readsRefusal: true, nowMs: clock.nowMs(), protocol }
+  const hello: Generations = { generation: seen, nowMs: clock.nowMs(), protocol }
   const greeting = Greeting.parse(JSON.parse((await answerOf(stream, Buffer.from(JSON.stringify(hello)))).toString('utf8')))
   if (greeting.generation < seen) throw new ReplacedServer(greeting.generation, seen)
   return greeting

@@ -14,7 +14,6 @@ import type { SharingView } from './sharing-view.ts'
 import { compareText } from '../../../lib/collections/order.ts'
 import { callerText, revocationAdvice, serviceText } from '../../../mesh/access/access-text.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
-import { unenforcedNotes } from '../../../mesh/access/route-notes.ts'
 import { unshare, withoutPeer, withRevocationsForAll } from '../../../mesh/access/unshare.ts'
 import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
 import { consumersIn } from '../../../mesh/routing/exported.ts'
@@ -109,7 +108,7 @@ export function stillPassing(request: Revocation, view: SharingView): OpenAccess
     )
     .flatMap(access => {
       const { name, caller, isOpen } = access
-      if (!isOpen || !view.isExported(name, caller.peer!)) return unenforcedNotes(access, view).map(Text => ({ Text, Advice: '' }))
+      if (!isOpen || !view.isExported(name, caller.peer!)) return []
       const { target } = access.routes.find(each => each.isOpen)!
       return {
         Text: `${callerText(caller)} can still call ${serviceText(name)}.`,

@@ -22,7 +22,6 @@ import { names as resourceNames, type Self } from '../../../mesh/snapshot/snapsh
 import { activeFailovers } from './passthrough.ts'
 import { calledSources, providersOfCalled } from '../../../mesh/authorization/called-name.ts'
 import { markLostPaths } from './lost-paths.ts'
-import { withoutLostTerms } from './outdated-proxy.ts'
 import { routesOf } from '../../../mesh/access/partner-routes.ts'
 import { providerResource } from '../../../mesh/config/jwt-provider.ts'
 
@@ -85,8 +84,7 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
 /** Adds the intentions of an exported name that also apply to its calls to other services, for a mesh gateway. */
 export function addCalledName(name: string, builder: SnapshotBuilder, context: SnapshotContext): void {
   const called = { sources: calledSources(builder.read(context.tables.configEntry('service-intentions', name))) }
-  const enforced = context.isOutdated ? withoutLostTerms(called, { names: [name] }, builder, context) : called
-  builder.add('intentions', resourceNames.called(name), enforced)
+  builder.add('intentions', resourceNames.called(name), called)
 }
 
 /** Adds the intentions of each other exported name that is routed or fails over to the service, with the providers of their JWTs. */

@@ -17,7 +17,7 @@ import { providerResource } from '../../../mesh/config/jwt-provider.ts'
 import { limitOfPeer } from '../../../mesh/config/quotas.ts'
 import { numberOf, type ExposePath } from '../../../mesh/config/proxy-settings.ts'
 import { listenAddress, type CheckServiceNode, NodeService } from '../../../mesh/catalog/service.ts'
-import type { Intentions, Self } from '../../../mesh/snapshot/snapshot.ts'
+import type { Self } from '../../../mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../../mesh/names/spiffe.ts'
 import { captureSettings } from '../../../mesh/plan/transparent.ts'
 import { unreachableBy } from '../../state/catalog/name-owner.ts'
@@ -41,8 +41,7 @@ import { omitsCerts } from '../../../mesh/config/forwarded-certs.ts'
 import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
 import { isSourceAddress, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { withoutHostSource } from '../../../mesh/snapshot/without-host-source.ts'
-import { failsOver, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
-import { withoutLostTerms } from './outdated-proxy.ts'
+import { failsOver } from '../../state/catalog/entries/chains.ts'
 
 export function addSidecar(registered: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): void {
   const instance = withPending(registered, context.tables, builder)
@@ -57,7 +56,7 @@ export function addSidecar(registered: CheckServiceNode, builder: SnapshotBuilde
     },
   )
   builder.part(part => {
-    const intentions = intentionsOf(service, part, context)
+    const intentions = compileSources(name => part.read(context.tables.configEntry('service-intentions', name)), service)
     part.add('intentions', service, intentions)
     addProviders(providersOf(intentions), part, context)
   })
@@ -227,12 +226,6 @@ export function isDraining(
   const here = builder.read(tables.instances(service)).filter(each => each.node.node === proxy.node.node)
   const app = id ? here.find(each => each.service.id === id) : here[0]
   return isDown(servingStatus(app ?? proxy))
-}
-
-function intentionsOf(service: string, builder: SnapshotBuilder, context: SnapshotContext): Intentions {
-  const intentions = compileSources(name => builder.read(context.tables.configEntry('service-intentions', name)), service)
-  if (!context.isOutdated) return intentions
-  return withoutLostTerms(intentions, { names: builder.read(namesLeadingTo(context.tables, service)), target: service }, builder, context)
 }
 
 /** Adds the named JWT providers. A provider without a config entry is left out, so its tokens are not accepted. */

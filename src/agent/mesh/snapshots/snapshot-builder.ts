@@ -78,8 +78,6 @@ export interface SnapshotContext {
   isLocalProxy?: boolean | undefined
   /** True if the proxy cannot apply the source address `host`. */
   lacksHostSource?: boolean | undefined
-  /** True if the proxy or its client agent has not been upgraded. */
-  isOutdated?: boolean | undefined
   /** Set by `why`, so that its plan lacks what an Envoy ignores: last resorts, and subsets at peers. */
   isEnvoy?: boolean | undefined
   /** True if the cluster does not persist its data. */

@@ -4,7 +4,7 @@
  */
 import type { FailureMark } from '../../../mesh/failures/failure-marks.ts'
 import type { Rates } from '../../../mesh/diagnostics/traffic-summary.ts'
-import { narrowBucketRatio, slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
+import { slowMs, type CallCounts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
 
 const counted = ['requests', 'errors', 'clientErrors', 'connections', 'failedConnections'] as const
 
@@ -58,7 +58,7 @@ export class RateSum {
     const percentile = (share: number) => {
       let left = share * total
       for (const [toMs, { fromMs, rate }] of buckets) {
-        if (left <= rate) return rounded(estimate(fromMs, toMs, left / rate))
+        if (left <= rate) return rounded(middle(fromMs, toMs))
         left -= rate
       }
       return null
@@ -69,10 +69,10 @@ export class RateSum {
   }
 }
 
-/** Estimates the duration that `share` of a bucket's requests are below. A wide bucket is interpolated, as Prometheus does. */
-function estimate(fromMs: number, toMs: number, share: number): number {
+/** The geometric mean of a bucket's bounds. The first and the last bucket have only one bound. */
+function middle(fromMs: number, toMs: number): number {
   if (toMs === Infinity) return fromMs
-  return toMs <= fromMs * narrowBucketRatio ? Math.sqrt(fromMs * toMs) : fromMs + (toMs - fromMs) * share
+  return fromMs === 0 ? toMs / 2 : Math.sqrt(fromMs * toMs)
 }
 
 export function rounded(value: number): number {

@@ -8,7 +8,7 @@ import type { Logger } from '../../../lib/log.ts'
 import { managementAuthorizer } from '../../../mesh/acl/authorizer.ts'
 import type { RevocationList } from '../../../mesh/peering/peering.ts'
 import { namesExportedTo } from '../../../mesh/routing/exported.ts'
-import { isOutdated, isXdsClient } from '../../../wire/snapshots/proxy-capabilities.ts'
+import { isXdsClient } from '../../../wire/snapshots/proxy-capabilities.ts'
 import type { PeeringRecords } from '../../mesh/peering/records.ts'
 import { proxiesOfName, unionOf } from '../../mesh/sharing/enforcing-proxies.ts'
 import { sharingView } from '../../mesh/sharing/sharing-view.ts'
@@ -94,11 +94,6 @@ export class RevocationReview {
     const view = sharingView({ tables, datacenter })
     const { services } = unionOf(Array.from(namesExportedTo(tables.exportsFor(peer).value, peer), name => proxiesOfName(name, view)))
     const { unconfirmed, streams } = await confirmChange(parts, { services, meshGateways: true }, managementAuthorizer, signal)
-    return (
-      unconfirmed.every(each => each.lacking === 'maybe') &&
-      !streams.some(each => isXdsClient(each.capabilities) || isOutdated(each.capabilities)) &&
-      // A server of the previous release leaves the list out of its snapshots.
-      parts.servers.olderThan(11).length === 0
-    )
+    return unconfirmed.every(each => each.lacking === 'maybe') && !streams.some(each => isXdsClient(each.capabilities))
   }
 }

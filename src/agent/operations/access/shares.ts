@@ -128,10 +128,9 @@ export async function unshare(call: AccessRequest, given: UnshareRequest): Promi
   // Report access even if nothing changed: the operator may have mistyped a name, or be repeating a revocation that was not confirmed.
   const concerned = result.Diff.length === 0 && { concerned: { services: services.length > 0 ? services : ['*'], meshGateways: true } }
   const Access = (await reportAccess(call, { ...concerned, peers: request.callers.map(each => each.peer) }))!
-  const passing = stillPassing(request, sharingView(await sourceWithProxies(call, services.length > 0 ? services : undefined)))
+  const passing = stillPassing(request, sharingView(sharingSource(call)))
   if (passing.length === 0) return { ...result, Access }
-  const Notes = Access.Notes?.filter(note => !passing.some(each => each.Text === note.Text))
-  return { ...result, IsStillOpen: true, Access: { ...Access, Notes, IsEnforced: false, Open: [...passing, ...Access.Open] } }
+  return { ...result, IsStillOpen: true, Access: { ...Access, IsEnforced: false, Open: [...passing, ...Access.Open] } }
 }
 
 function entryWarnings(call: AccessRequest, changes: readonly ShareChange[]): string[] {

@@ -90,7 +90,7 @@ function outdatedProxy(proxy: NodeService): Found {
   return {
     kind: 'not-enforced',
     severity: 'critical',
-    text: `Partners may reach more than was shared, because an instance of ${proxy.service} or its agent has not been upgraded.`,
+    text: `An instance of ${proxy.service} or its agent has not been upgraded, so it lacks the fixes of this release.`,
     advice: 'Upgrade and restart both; on a host of "isthmus up", repeat that command.',
   }
 }

@@ -1,5 +1,4 @@
 /** The reasons why calls still reach a drained service. */
-import { version } from '../../../lib/version.ts'
 import type { StoredPeering } from '../../../mesh/peering/peering.ts'
 import type { RemainingCalls } from '../../../wire/peering/drains.ts'
 
@@ -12,7 +11,7 @@ export const reasonTexts: Readonly<Record<Reason, string>> = {
   envoy: 'Envoy does not follow drains',
   guest: 'a guest has no other target',
   edge: 'clients outside the mesh still call this gateway',
-  'other-release': 'it runs another release of isthmus, which may not follow drains',
+  'other-release': 'it runs a release before 0.6.0, which does not follow drains',
   unmeasured: 'an Envoy or a native app sends no traffic reports, so these calls cannot be measured',
 }
 
@@ -20,5 +19,5 @@ export const reasonTexts: Readonly<Record<Reason, string>> = {
 export function obstacleOf({ guest, peerVersion }: StoredPeering): Reason | undefined {
   if (guest) return 'guest'
   if (peerVersion === undefined) return 'consul'
-  return peerVersion.split('+')[0] === version ? undefined : 'other-release'
+  return /^0\.[0-5]\./.test(peerVersion) ? 'other-release' : undefined
 }

@@ -8,7 +8,7 @@ import { isDrained, type DrainScope } from '../../../mesh/routing/drain.ts'
 import { isEdgeKind } from '../../../mesh/snapshot/edge-listener.ts'
 import type { DrainCalls, RemainingCalls } from '../../../wire/peering/drains.ts'
 import { proxyKey, type Counts, type Target, type TrafficReport } from '../../../wire/proxies/traffic-report.ts'
-import { isOutdated, isXdsClient, streamCapabilities, type Capabilities } from '../../../wire/snapshots/proxy-capabilities.ts'
+import { isXdsClient, streamCapabilities, type Capabilities } from '../../../wire/snapshots/proxy-capabilities.ts'
 import { knownProxies } from '../../mesh/traffic/known-proxies.ts'
 import { rounded } from '../../mesh/traffic/rate-sum.ts'
 import { isProxyDown } from '../../mesh/traffic/registered-proxies.ts'
@@ -125,5 +125,5 @@ function reasonOf({ caller, rate, open, isFromOutside }: Flow, proxies: readonly
   if (peering) return obstacleOf(peering) ?? 'no-alternative'
   const streams = proxies.flatMap(each => (!caller.partition && isSameName(each.service, caller.service) ? each.streams : []))
   if (streams.some(isXdsClient)) return 'envoy'
-  return streams.some(isOutdated) ? 'other-release' : rate === 0 ? 'unmeasured' : 'no-alternative'
+  return rate === 0 ? 'unmeasured' : 'no-alternative'
 }

@@ -123,10 +123,11 @@ export function putNextVersion(key: string, before: object | undefined, record: 
 
 /** True if storing `next` would change nothing. */
 export function isSameRecord(current: object | undefined, next: object): boolean {
-  return current !== undefined && isSameJson(current, next, indexes)
+  return current !== undefined && isSameJson(current, next, uncompared)
 }
 
-const indexes = new Set(['createIndex', 'modifyIndex'])
+/** `hasNewTerms` is a mark on intentions of data format 11, which nothing reads. */
+const uncompared = new Set(['createIndex', 'modifyIndex', 'hasNewTerms'])
 
 function bare(record: object): object {
   if (!('createIndex' in record) && !('modifyIndex' in record)) return record

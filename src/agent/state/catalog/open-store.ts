@@ -9,9 +9,6 @@ import { floorPrefix, floorValue, type Store } from '../store/store.ts'
 import { baseFloor, catalogFloors } from './floors.ts'
 import { migrateCheck } from './text-migration.ts'
 
-/** The first data format that ties a peer's name to its cluster, and in which an app has a Host by default. */
-export const partnersFormat = 11
-
 /** Keys of records that control access. They may not be rewritten for years, so the migration adds their checksums at once. */
 const decidesAccess = /^(?:acl|ca|config|member|peering|trust-bundle)\//
 
@@ -38,7 +35,8 @@ export const migrations: readonly Migration[] = [
   { format: 9, about: 'imports from all peers, and origins of imports', entry: entry => entry },
   // An imported service without keys is called through its gateways, until the peer sends it again.
   { format: 10, about: "keys of peers' instances, and sameness groups", entry: entry => entry },
-  { format: partnersFormat, about: "the clusters behind peers' names, and the causes of checks", entry: migrateCheck },
+  { format: 11, about: "the clusters behind peers' names, and the causes of checks", entry: migrateCheck },
+  { format: 12, about: "a new cluster's DNS on loopback", entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

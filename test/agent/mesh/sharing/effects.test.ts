@@ -3,7 +3,7 @@ import t, { type Test } from 'tap'
 import { calls, modelScene } from './model-scene.ts'
 import { changeView } from '../../../../src/agent/state/catalog/entries/change-view.ts'
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../../../src/agent/mesh/sharing/effects.ts'
-import { stillPassing, unshareServices } from '../../../../src/agent/mesh/sharing/unshare.ts'
+import { unshareServices } from '../../../../src/agent/mesh/sharing/unshare.ts'
 import { inheritanceNotes, shareNotes } from '../../../../src/agent/mesh/sharing/share-notes.ts'
 import { reviewOpenedAccess } from '../../../../src/agent/mesh/sharing/route-review.ts'
 import { callerOf } from '../../../../src/agent/mesh/sharing/share-request.ts'
@@ -27,7 +27,6 @@ async function open(t: Test) {
     world,
     source,
     configEntries,
-    revocation,
     passes: (text: string) => decide()[calls.findIndex(each => each.text === text)]!.some(each => each.passes),
     row: (service: string, caller: string) =>
       shareRows(sharingView(source), tables).find(each => each.Service === service && each.Caller === caller),
@@ -158,26 +157,18 @@ t.test('a write is refused only if it opens a route on which a proxy cannot enfo
   await t.resolves(share('stock', 'web@east', { paths: ['/v1'] }), 'a stricter target')
   await t.resolves(unshare('stock', 'web@east'), 'a revocation')
   await t.rejects(share('stock', 'web@east', { replace: true }), lost, 'the share that opens the stored route')
-  streams = [streamOf('gateway', false, ['traffic-reports', 'request-overrides'])]
-  await t.rejects(share('stock', 'web@east', { replace: true }), /a mesh gateway or its agent has not been upgraded/, 'an older gateway')
   streams = [streamOf('gateway', true, xdsCapabilities)]
   await t.resolves(share('stock', 'web@east', { replace: true }), 'an Envoy gateway, which leaves the quota to the target')
 })
 
 t.test('terms that cannot be enforced across a stored route are reported', async t => {
-  const { share, unshare, write, source, row, revocation } = await open(t)
+  const { share, write, source, row } = await open(t)
   await share('api', 'web@east', { paths: ['/v1'], ...quota })
   await share('stock', '*@east')
-  source.proxies = [streamOf('gateway', true, [])]
+  source.proxies = [streamOf('stock-sidecar-proxy', true, xdsCapabilities)]
   const report = await write('service-router', 'api', toStock({ pathPrefix: '/' }))
   for (const [where, text] of Object.entries({ write: report, list: row('api', 'web')!.Notes!.join() })) {
-    t.match(
-      text,
-      'the quota for web@east at api cannot be checked at stock, so the calls that go there are refused',
-      `the ${where} names the quota`,
-    )
-    t.match(text, 'because a mesh gateway or its agent has not been upgraded', `the ${where} names the proxy`)
+    t.match(text, 'the quota for web@east at api is not enforced on calls that go to stock', `the ${where} names the quota`)
+    t.match(text, 'because a sidecar there is an Envoy', `the ${where} names the proxy`)
   }
-  await unshare('api', 'web@east')
-  t.match(stillPassing(revocation('api', 'web@east'), sharingView(source)), [{ Text: /has not been upgraded/ }], 'unshare fails')
 })

@@ -70,7 +70,7 @@ t.test('a silent proxy is overdue, but not while the server is busy with other a
   t.strictSame(poll(), ['overdue', 'confirmed'])
 })
 
-t.test('a proxy of an earlier release is named, and not awaited', async t => {
+t.test('a proxy that sends no confirmations is named, and not awaited', async t => {
   const { confirmations, poll } = scene()
   confirmations.follow(proxy, undefined)
   t.strictSame(poll(), ['unable'])

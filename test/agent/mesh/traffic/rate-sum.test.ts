@@ -3,8 +3,9 @@ import t from 'tap'
 import { RateSum } from '../../../../src/agent/mesh/traffic/rate-sum.ts'
 import { bucketOf, durationBoundsMs } from '../../../../src/proxy/telemetry/durations.ts'
 
-function ratesOf(durationsMs: number[], boundsMs = [...durationBoundsMs], bucket = bucketOf) {
-  const buckets = [...boundsMs, Infinity].map((_, i) => durationsMs.filter(ms => bucket(ms) === i).length)
+function ratesOf(durationsMs: number[]) {
+  const boundsMs = [...durationBoundsMs]
+  const buckets = [...boundsMs, Infinity].map((_, i) => durationsMs.filter(ms => bucketOf(ms) === i).length)
   const sum = new RateSum()
   const counts = { requests: durationsMs.length, errors: 0, clientErrors: 0, connections: 0, failedConnections: 0, buckets }
   sum.add(counts, { windowMs: 1000, boundsMs })
@@ -26,11 +27,4 @@ t.test('percentiles are within 10% from 0.3 ms to 2 minutes', async t => {
     return [p50Ms!, p99Ms!].some(each => Math.abs(each / ms - 1) > 0.1)
   }
   t.same([262, ...edges].filter(isWrong), [])
-})
-
-t.test('the wide buckets of the previous release are interpolated', async t => {
-  t.match(
-    ratesOf([262], [250, 500], () => 1),
-    { p50Ms: 375, p90Ms: 475 },
-  )
 })

@@ -56,9 +56,9 @@ t.test('workers are added up, a repeated report counts once, and nothing is stor
   await report('api', { process: 'b', windowMs: 5000, inbound: { ...none, requests: 10, errors: 1, buckets: [0, 0, 10] } })
   agent.parts.traffic.reports.noteCertificate(proxyKey('n1', 'secret-proxy'), Date.now() - 3.5 * 3_600_000)
   const { services, proxies, problems } = await summary('?name=API')
-  t.has(services, [{ service: 'api', requests: 10, errors: 0.2, p50Ms: 6.25, p90Ms: 1500, p99Ms: 1950 }])
+  t.has(services, [{ service: 'api', requests: 10, errors: 0.2, p50Ms: 5, p90Ms: 1414.21, p99Ms: 1414.21 }])
   t.has(proxies, [{ proxyId: 'api-proxy', workers: 2 }])
-  t.equal(problems[0]!.text, 'api is slow: more than one request in ten takes over 500ms (estimated p90: 1.5s).')
+  t.equal(problems[0]!.text, 'api is slow: more than one request in ten takes over 500ms (estimated p90: 1.4s).')
   t.has(await summary('?limit=1'), {
     problems: [{ text: 'The certificate of the sidecar of secret on n1 expired 3h ago.' }],
     omitted: { services: 1 },
@@ -109,7 +109,7 @@ t.test('usage is added up by caller over workers, and a caller that the token ma
   ]
   for (const process of ['a', 'b']) await report('api', { process, callers })
   const lines = topLines(await summary(), { sort: 'name', width: Infinity, maxProblems: 0 }).map(({ text }) => text.replaceAll(/ +/g, ' '))
-  t.ok(lines.includes('web@east to api 20.0 10% 0 0 100B 1.2MB 9.9ms'), lines.join('\n'))
+  t.ok(lines.includes('web@east to api 20.0 10% 0 0 100B 1.2MB 5.0ms'), lines.join('\n'))
   const seen = await summary('', 't')
   t.has(seen.services[0]!.callers, [{ service: '', peer: '', requests: 40 }])
   t.notMatch(JSON.stringify(seen), /secret|east/)
@@ -165,7 +165,7 @@ t.test('top shows control characters and right-to-left marks as text, and fits a
   await report('api', { upstreams: [{ ...none, service, peer: 'west', requests: 20, errors: 20, buckets: [20] }] })
   const top = (...args: string[]) => against(agent.url)(['top', '--token', root, ...args])
   const [table, json] = [await top(), await top('--format', 'json')]
-  t.match(table.stdout, /^ -> a\\u001b\[2J\\u009b\\u202e\S+<b>@west +2\.0 +100% +0 +5\.0ms +9\.0ms +9\.9ms$/m)
+  t.match(table.stdout, /^ -> a\\u001b\[2J\\u009b\\u202e\S+<b>@west +2\.0 +100% +0 +5\.0ms +5\.0ms +5\.0ms$/m)
   t.match(table.stdout, /^CRITICAL {2}100% of the calls from api to a\\u001b/m)
   t.match(table.stdout + json.stdout, /^[ -~\n]+$/)
   t.has(JSON.parse(json.stdout), { Services: [{ Upstreams: [{ Service: service }] }] })

@@ -99,7 +99,7 @@ t.test('a server starts only beside the previous release, and locks out older on
   const cluster = await severalServers()
   t.teardown(() => cluster.close())
   const old = await cluster.start('one', upTo(previousRelease.protocol - 1))
-  await t.rejects(cluster.start('two'), { message: 'The server one runs a release before 0.5.0. Upgrade it.' })
+  await t.rejects(cluster.start('two'), { message: 'The server one runs a release before 0.6.0. Upgrade it.' })
   await old.closing.close()
   await cluster.start('two')
   await t.rejects(cluster.start('one', upTo(previousRelease.protocol - 1)), { message: /install the version that the other servers have/ })

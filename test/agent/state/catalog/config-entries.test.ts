@@ -1,6 +1,7 @@
 /** Writes of config entries: identical ones, compare-and-set, and entries that contradict each other. */
 import t from 'tap'
 import { parseConfigEntry, type ConfigEntry } from '../../../../src/mesh/config/config-entry.ts'
+import { putRecord } from '../../../../src/agent/state/catalog/commit.ts'
 import { keys } from '../../../../src/agent/state/catalog/keys.ts'
 import { catalogScene, type CatalogScene } from '../../../support/scenes/catalog-scene.ts'
 
@@ -225,4 +226,16 @@ void t.test('service-defaults without a protocol say tcp to chains; those of ear
   const splitter = (name: string) => entry({ Kind: 'service-splitter', Name: name, Splits: [{ Weight: 100 }] })
   t.equal(await configEntries.write(splitter('old')), true)
   await t.rejects(configEntries.write(splitter('new')), /chain "new" uses a protocol "tcp" that does not permit/)
+})
+
+void t.test('intentions with the mark of data format 11 equal the same intentions without it', async t => {
+  const { configEntries, tables, store } = await scene(t)
+  const intentions = entry({ Kind: 'service-intentions', Name: 'api', Sources: [{ Name: 'web', Action: 'allow' }] })
+  await configEntries.write(intentions)
+  const stored = () => tables.configEntry('service-intentions', 'api').value!
+  const put = putRecord(keys.configEntry('service-intentions', 'api'), { ...stored(), hasNewTerms: true })
+  const { revision } = await store.txn({ ops: [put] })
+  await tables.reached(revision)
+  await configEntries.write(intentions)
+  t.equal(stored().modifyIndex, revision, 'writing them again changes nothing')
 })

@@ -39,7 +39,6 @@ import { afterDeletion, withHostSettings } from './host-settings.ts'
 import { historyEvents } from './history-events.ts'
 import { refuseUnenforced } from './enforced-entries.ts'
 import { sourcesFrom } from '../../../../mesh/authorization/effective-access.ts'
-import { withTermsMark } from '../../../../mesh/sharing/new-terms.ts'
 import { withStoredTerms } from '../../../../mesh/sharing/share-state.ts'
 import { revocationsForRemoval } from '../../../../mesh/access/group-removal.ts'
 import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
@@ -250,7 +249,7 @@ export class ConfigEntries {
   #changeOf({ entry: given, isComplete }: EntryWrite, tables: EntryTables): StoredChange | undefined {
     const before = asWritten(tables.configEntry(given.kind, configEntryName(given)).value)
     const kept = keepClaims(before, withStoredMarks(before, keepRestrictions(isComplete ? undefined : before, given)))
-    const next = withHostSettings(withTermsMark(before, kept), this.#tables)
+    const next = withHostSettings(kept, this.#tables)
     if (before && isSameRecord(withZeroValues(before), withZeroValues(next))) return undefined
     // Reviews need the age that the entry will have, because the oldest of equally matching routes wins.
     return { ...writeOf({ ...next, createIndex: before?.createIndex ?? this.#tables.revision + 1 }), before }
@@ -550,9 +549,8 @@ export class ConfigEntries {
       let isComplete = true
       let isAtomic: boolean | undefined
       const written = entries.flatMap(change => {
-        const { kind, name } = change
+        const { kind, name, entry } = change
         const before = view.entry(kind, name)
-        const entry = change.entry && withTermsMark(before, change.entry)
         if (entry ? isSameRecord(before, entry) : before === undefined) return []
         if (before) this.beforeChange?.(this.#stored(kind, name)!, entry, overridden)
         checks.demandConsistent({ kind, name, entry })
@@ -616,7 +614,7 @@ export class ConfigEntries {
       each.kind === 'http-route'
         ? { ...each, rules: each.rules?.map(({ lacksMatches: _matches, lacksServices: _services, ...rule }) => rule) }
         : each
-    return isSameRecord(unmarked(current), unmarked(withHostSettings(withTermsMark(current, next), this.#tables))) ? 'same' : 'different'
+    return isSameRecord(unmarked(current), unmarked(withHostSettings(next, this.#tables))) ? 'same' : 'different'
   }
 
   /**

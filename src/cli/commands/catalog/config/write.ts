@@ -108,9 +108,7 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
 }
 
 function lacksFlag({ client }: WriteCall, flag: string): UserError {
-  return new UserError(
-    `${client.address} does not support ${flag}, which needs isthmus 0.6.0 or later on that agent and its servers. Nothing was changed`,
-  )
+  return new UserError(`${client.address} does not support ${flag}, which needs an agent of isthmus. Nothing was changed`)
 }
 
 /** Returns the labels of the changed entries. */

@@ -143,15 +143,7 @@ async function remove(call: Call) {
 }
 
 async function createLink(call: Call) {
-  const { tokens } = aclOf(call)
-  // A server of format 10 would take the link for a token without permissions.
-  const older = call.agent.servers.olderThan(11)
-  if (older.length > 0)
-    throw new MeshError(
-      'conflict',
-      `the servers ${older.join(', ')} do not support these links; upgrade them, or enter a token in the web UI`,
-    )
-  return json(encode(AclToken, await tokens.createLink(call.token)))
+  return json(encode(AclToken, await aclOf(call).tokens.createLink(call.token)))
 }
 
 export const aclTokenRoutes: Route[] = [

@@ -18,7 +18,6 @@ import { type ShareResult, sharesPath } from '../../../../../wire/sharing/shares
 import { appStatements, appNotes } from '../../../../operations/apps/app-notes.ts'
 import { probeApp } from '../../../../operations/apps/probe.ts'
 import { demandAppName, proxyPorts, resolveApp } from '../../../../operations/apps/resolve-app.ts'
-import { partnersFormat } from '../../../../state/catalog/open-store.ts'
 import { amqpNotes } from '../../../../mesh/sharing/local-partners.ts'
 import { forgetApp, presentApp, sharedAs, otherHosts } from '../../../../mesh/sharing/apps.ts'
 import { demandPreviewed } from '../../../../mesh/sharing/previewed.ts'
@@ -44,9 +43,6 @@ const shareStep = clusterStep(
     const [node, service] = [askedNode(call), request.name]
     if (!request.dryRun) await demandConnectedSidecar(call, service)
     if (parseAppUrl(app.url).scheme === 'https') await refuseEnvoy(call, service, 'cannot reach an https:// app')
-    const older = call.agent.servers.olderThan(partnersFormat)
-    if (older.length > 0)
-      throw new MeshError('conflict', `The servers ${older.join(', ')} would let partners choose the app's site; update them first.`)
     const [before, formerProtocol] = [presentApp(node, service, tables), tables.protocol(service).value]
     const proxy = withChange(before ?? ProxyConfig.parse({}), { app })
     const ofApp = differences(before ? appStatements(service, before, formerProtocol) : [], appStatements(service, proxy, ''))

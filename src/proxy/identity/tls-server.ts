@@ -4,11 +4,11 @@
  * for guests. A drain also applies to callers that connect after it began.
  */
 import type { Socket } from 'node:net'
-import { createSecureContext, createServer, type SecureContextOptions, type Server, type TLSSocket } from 'node:tls'
+import { createServer, type SecureContextOptions, type Server, type TLSSocket } from 'node:tls'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Logger } from '../../lib/log.ts'
 import { RecentMap } from '../../lib/collections/recent-map.ts'
-import { trustIntermediates, trustOnly } from '../../lib/tls/tls-trust.ts'
+import { trustIntermediates } from '../../lib/tls/tls-trust.ts'
 import type { TlsLimits } from '../../mesh/config/mesh-tls.ts'
 import type { ProxyMetrics, RefusalReason } from '../telemetry/metrics.ts'
 import { inTurn, type CpuBudget } from '../io/cpu-budget.ts'
@@ -139,8 +139,6 @@ export class TlsServer<C extends Accepted> {
   setIdentity(identity: PresentedCertificate, trust: HandshakeTrust, limits: TlsLimits | undefined): void {
     // Open connections may have negotiated a version or cipher that is no longer allowed.
     if (!isSameJson(limits, this.#settings?.limits)) for (const { served } of this.#callers) served.drain()
-    // Node 20 parses all of its own roots when a process first trusts any CA. That takes up to 80 ms, which no caller should wait for.
-    if (this.#settings === undefined) createSecureContext(trustOnly(identity.certPem))
     this.#settings = { identity, trust, limits }
     this.#revision += 1
   }

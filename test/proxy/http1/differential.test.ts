@@ -85,7 +85,7 @@ t.test(
       }),
       { numRuns: deep ? 200_000 : 2_000 },
     )
-    tally.report(t, deep)
+    tally.report(t)
   },
 )
 
@@ -110,7 +110,7 @@ t.test(
       { numRuns: deep ? 100_000 : 1_000 },
     )
     t.ok(kept > 200, `${kept} connections went on`)
-    tally.report(t, deep)
+    tally.report(t)
   },
 )
 

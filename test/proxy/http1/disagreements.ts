@@ -123,11 +123,8 @@ export class Tally {
     return this.#counts.get(kind) ?? 0
   }
 
-  /** `whole`: so many were tried that each kind must have come. Later versions of Node than 20 are stricter, and some kinds are gone there. */
-  report(t: Test, whole: boolean): void {
+  report(t: Test): void {
     for (const [kind, count] of [...this.#counts].sort(([, a], [, b]) => b - a))
       t.comment(`${count} ${kind}${kind in this.#known ? ` (${this.#known[kind]})` : ''}`)
-    if (!whole || !process.version.startsWith('v20.')) return
-    for (const kind of Object.keys(this.#known)) t.ok(this.of(kind) > 0, `found: ${kind}`)
   }
 }

@@ -6,8 +6,8 @@ import { transform, version } from 'esbuild'
 export const sourceFolders = ['src', 'test', 'bench', 'certs', 'examples']
 const isSource = path => path.endsWith('.ts') && !/^(?:src.ui|test.golden)[\\/]|node_modules/.test(path)
 const outputSuffix = /\.(?:d\.ts|js|js\.map)$/
-/** esbuild prints the names of modules in double quotes. */
-const relativeImport = /((?:\bfrom |\bimport[ (])"\.[^"]*)\.ts"/g
+/** A test that also runs from source names a child process's module with `new URL`. esbuild prints all these names in double quotes. */
+const relativeImport = /((?:\bfrom |\bimport[ (]|\bnew URL\()"\.[^"]*)\.ts"/g
 
 async function compileFile(source, output) {
   const { code, map } = await transform(readFileSync(source), {

@@ -1,4 +1,8 @@
 // The project's own rules for oxlint. .oxlintrc.json enables them.
+import { stripTypeScriptTypes } from 'node:module'
+
+// Node would print at each run of the linter that this function is experimental.
+process.removeAllListeners('warning')
 
 /** The assertions of tap that compare only the members which their second argument lists. `matchOnly` and `same` compare all members. */
 const partialAssertions = new Set([
@@ -48,4 +52,19 @@ const noVacuousPattern = {
   }),
 }
 
-export default { meta: { name: 'isthmus' }, rules: { 'no-vacuous-pattern': noVacuousPattern } }
+/** Unit tests run from source, and Node's type stripping rejects some code that tsc accepts. */
+const strippable = {
+  create: context => ({
+    Program(node) {
+      if (!context.filename.endsWith('.ts')) return
+      try {
+        stripTypeScriptTypes(context.sourceCode.text)
+      } catch (error) {
+        const line = /^.*:(\d+)\n/.exec(error.stack)?.[1]
+        context.report({ node, message: `Node cannot strip the types of this file: ${error.message}${line ? ` (line ${line})` : ''}.` })
+      }
+    },
+  }),
+}
+
+export default { meta: { name: 'isthmus' }, rules: { 'no-vacuous-pattern': noVacuousPattern, strippable } }

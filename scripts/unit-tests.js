@@ -1,32 +1,30 @@
-// Compiles what has changed, and runs the given test files in one process: by default those of pure functions (lib, mesh, wire) and the tidy test.
-// It neither checks types nor bundles the program, so tests that start `isthmus` need `npm test -- FILE`.
-import { existsSync, readdirSync, readFileSync } from 'node:fs'
+// Runs the given test files from their sources in one process: by default those of pure functions (lib, mesh, wire) and the tidy test.
+// It builds nothing, so tests that start a program or read the files of a build need `npm test -- FILE`.
+import { existsSync, globSync, readFileSync } from 'node:fs'
+import { enableCompileCache } from 'node:module'
 import { dirname, join } from 'node:path'
 import { pathToFileURL } from 'node:url'
-import { buildTap } from './build-tap.js'
-import { compile } from './compile.js'
-import { compiledTest } from './test-files.js'
 
 const root = dirname(import.meta.dirname)
-const tests = join(root, 'dist', 'test')
-await compile(root)
-if (!existsSync(join(tests, 'node_modules'))) await buildTap(root)
-process.setSourceMapsEnabled(true)
+// Node then strips and compiles only the files that have changed.
+enableCompileCache(join(root, 'dist', '.compile-cache'))
 
-/** Excluded: tests with an agent or a proxy, which take long to start and stop, and property and cost tests. */
-const isQuick = name =>
-  /^(?:(?:lib|mesh|wire)\/.*|tidy)\.test\.js$/.test(name) &&
-  !/(?:-property|cost|log-output)\.test/.test(name) &&
-  !/from '[./]+\/(?:agent|proxy|src\/agent|src\/proxy)\//.test(readFileSync(join(tests, name), 'utf8'))
+const slow = readFileSync(join(root, 'test', 'slow.txt'), 'utf8').split('\n')
+/** Excluded: slow tests, tests with an agent or a proxy, which take long to start and stop, and property and cost tests. */
+const isQuick = file =>
+  !slow.includes(file) &&
+  !/(?:-property|cost|log-output)\.test/.test(file) &&
+  !/from '[./]+\/(?:agent|proxy|src\/agent|src\/proxy)\//.test(readFileSync(file, 'utf8'))
 
 process.env.TAP_TIMEOUT ??= '600'
-const given = process.argv.slice(2).map(file => join(root, compiledTest(file)))
-const unknown = process.argv.slice(2).find((_, i) => !existsSync(given[i]))
+const given = process.argv.slice(2)
+const unknown = given.find(file => !existsSync(file))
 if (unknown !== undefined) {
   console.error(`there is no test file ${unknown}; for options and suffixes, use npm test`)
   process.exit(1)
 }
-const files = given.length > 0 ? given : readdirSync(tests, { recursive: true }).flatMap(name => (isQuick(name) ? join(tests, name) : []))
+const unitTests = () => globSync(['test/{lib,mesh,wire}/**/*.test.ts', 'test/tidy.test.ts']).sort().filter(isQuick)
+const files = given.length > 0 ? given : unitTests()
 const write = process.stdout.write.bind(process.stdout)
 let cut = ''
 /** Prints only failures and the total. */

@@ -23,13 +23,20 @@ const strict = [
   't.strictSame(x, [])',
 ]
 
-t.test('the linter rejects the patterns that match any collection', async t => {
-  const lines = [...vacuous, ...strict]
+function lint(lines: string[]): string {
   const file = join(temporaryDirectory('lint'), 'sample.ts')
   writeFileSync(file, lines.join('\n'))
   const flags = ['--config', '.oxlintrc.json', '--format', 'unix', file]
-  const { stdout } = spawnSync(process.execPath, ['node_modules/oxlint/bin/oxlint', ...flags], { encoding: 'utf8' })
-  const rejected = [...stdout.matchAll(/:(\d+):\d+: .*no-vacuous-pattern/g)].map(([, line]) => lines[Number(line) - 1])
+  return spawnSync(process.execPath, ['node_modules/oxlint/bin/oxlint', ...flags], { encoding: 'utf8' }).stdout
+}
+
+t.test('the linter rejects a file whose types Node cannot strip', async t => {
+  t.match(lint(['const one: number = 1', 'for (const of of [one]) console.log(of)']), /cannot strip .*\(line 2\).*strippable/)
+})
+
+t.test('the linter rejects the patterns that match any collection', async t => {
+  const lines = [...vacuous, ...strict]
+  const rejected = [...lint(lines).matchAll(/:(\d+):\d+: .*no-vacuous-pattern/g)].map(([, line]) => lines[Number(line) - 1])
   t.strictSame(new Set(rejected), new Set(vacuous))
 })
 

@@ -1,6 +1,6 @@
 // Runs a test file, whose imports of src come from the bundle of build.js. Without a file, it loads all modules to list their exports and fill the code cache.
 import { writeFileSync } from 'node:fs'
-import module from 'node:module'
+import { registerHooks } from 'node:module'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { runCached } from '../../dist/src/cli/code-cache.js'
@@ -13,8 +13,7 @@ if (process.argv[2] === undefined) {
   for (const [key, load] of Object.entries(globalThis.bundledModules)) names[key] = Object.keys(await load())
   writeFileSync(join(folder, 'exports.json'), JSON.stringify(names))
 } else {
-  if (module.registerHooks) module.registerHooks(await import('./hooks.js'))
-  else module.register('./hooks.js', import.meta.url)
+  registerHooks(await import('./hooks.js'))
   // tap names a test and its testdir after the main script.
   process.argv.splice(1, 2, resolve(process.argv[2]))
   await import(pathToFileURL(process.argv[1]).href)

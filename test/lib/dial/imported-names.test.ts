@@ -24,7 +24,10 @@ t.test('only connections to peers ignore the imported names', { skip }, async t 
   const prepare = `ip link set lo up; ip address add 240.0.0.0/24 dev lo; mount -t tmpfs none /run
     for each in hosts resolv.conf; do f=$(realpath -m /etc/$each); mkdir -p "\${f%/*}"; [ -e "$f" ] || touch "$f"; mount --bind $each "$f"; done
     exec "$0" --input-type=module -e "$@"`
-  const modules = ['../../../src/lib/dial/connect.js', '../../support/network/zone-server.js'].map(each => import.meta.resolve(each))
+  const modules = [
+    new URL('../../../src/lib/dial/connect.ts', import.meta.url).href,
+    new URL('../../support/network/zone-server.ts', import.meta.url).href,
+  ]
   const command = ['--net', '--mount', 'sh', '-ec', prepare, process.execPath, script, ...modules]
   const { stdout, stderr } = spawnSync('unshare', command, { cwd, encoding: 'utf8', env: { PATH: process.env['PATH'] } })
   const [peer, app, listed] = stdout.split('\n')

@@ -50,7 +50,7 @@ t.test('a reader that does not read holds up one line, and none after it', { ski
 })
 
 t.test('a process whose standard error and output are closed pipes goes on', async t => {
-  const module = new URL('../../../src/lib/log.js', import.meta.url).href
+  const module = new URL('../../../src/lib/log.ts', import.meta.url).href
   const script = `import { createLogger } from ${JSON.stringify(module)}
     const logger = createLogger()
     process.stdin.once('data', () => { for (let i = 0; i < 100; i++) logger.warn('x'); process.exit(7) })

@@ -7,13 +7,12 @@ import t from 'tap'
 import { needsProc } from '../../support/needs.ts'
 import { within } from '../../support/until.ts'
 
-const moduleOf = (path: string) => JSON.stringify(new URL(`../../../src/${path}.js`, import.meta.url).href)
 /** Exits with 7 if the descriptor is blocking at the end, as the child's program would expect. */
 const script = `
   import { spawnSync } from 'node:child_process'
   import { constants, readFileSync } from 'node:fs'
-  import { LogOutput } from ${moduleOf('lib/output/log-output')}
-  import { LogWriter } from ${moduleOf('proxy/telemetry/log-writer')}
+  import { LogOutput } from ${JSON.stringify(new URL('../../../src/lib/output/log-output.ts', import.meta.url))}
+  import { LogWriter } from ${JSON.stringify(new URL('../../../src/proxy/telemetry/log-writer.ts', import.meta.url))}
   void [process.stdout, process.stderr]
   spawnSync('true', { stdio: 'inherit' })
   const line = 'x'.repeat(999) + '\\n'

@@ -1,11 +1,12 @@
 /** Connects probes to their target: `host:port`, TLS as the check defines it, and one deadline for everything. */
 import { once } from 'node:events'
 import type net from 'node:net'
-import tls from 'node:tls'
+import type tls from 'node:tls'
 import { systemClock } from '../lib/clock.ts'
 import { dialer } from '../lib/dial/dialer.ts'
 import { messageOf } from '../lib/errors.ts'
 import { afterRunningFor } from '../lib/time/process-pause.ts'
+import { connectTls } from '../lib/tls/connect-tls.ts'
 import { withTrust } from '../lib/tls/tls-trust.ts'
 import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { permittedHost } from './confinement.ts'
@@ -58,7 +59,7 @@ export async function dial(
     socket = (await dialer.connect({ ...target, host: await permittedHost(definition, target.host, over) }, over)).socket
     if (!secure) return socket
     // The empty listener keeps a later error on the open connection from being thrown.
-    socket = tls.connect(withTrust({ ...secure, ...target, socket })).on('error', () => {})
+    socket = connectTls(withTrust({ ...secure, ...target, socket })).on('error', () => {})
     await once(socket, 'secureConnect', { signal: over })
     return socket
   } catch (error) {

@@ -5,10 +5,10 @@
 import type { IncomingMessage } from 'node:http'
 import { connect } from 'node:net'
 import { addAbortSignal, type Readable } from 'node:stream'
-import { connect as connectTls } from 'node:tls'
 import { hostPort } from '../../lib/net/address.ts'
 import { probeKeyHeader } from '../conventions.ts'
 import type { AppProbe } from './pod-config.ts'
+import { connectTls } from '../../lib/tls/connect-tls.ts'
 import { trustOnly } from '../../lib/tls/tls-trust.ts'
 
 const maxRedirects = 10

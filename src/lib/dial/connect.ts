@@ -1,7 +1,8 @@
 /** Opens one connection that carries no mesh identity. One timeout covers the whole attempt, and a failed attempt closes its socket. */
 import type { X509Certificate } from 'node:crypto'
 import { connect as connectTcp, type Socket } from 'node:net'
-import { connect as connectTls, type ConnectionOptions } from 'node:tls'
+import type { ConnectionOptions } from 'node:tls'
+import { connectTls } from '../tls/connect-tls.ts'
 import { dialer } from './dialer.ts'
 import { timerDelay } from '../duration.ts'
 import { unrefInApp } from '../net/unref-sockets.ts'

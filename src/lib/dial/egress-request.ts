@@ -5,7 +5,7 @@ import type { ConnectionOptions } from 'node:tls'
 import { urlToHttpOptions } from 'node:url'
 import { hostOfUrl } from '../net/address.ts'
 import { systemClock } from '../clock.ts'
-import { nodeTls } from '../node-on-demand.ts'
+import { connectTls } from '../tls/connect-tls.ts'
 import { withTrust } from '../tls/tls-trust.ts'
 import { dialer, dialLimits, type DialTarget } from './dialer.ts'
 import { ownRequest } from './http-agent.ts'
@@ -27,7 +27,7 @@ export async function egressRequest(url: URL, { method, headers, ca, tls, signal
   const isTls = url.protocol === 'https:'
   const target = { ...egress, host: hostOfUrl(url), port: Number(url.port || (isTls ? 443 : 80)) }
   const { socket, proxy }: Route = await (isTls ? dialer.connect(target, signal) : connectPlain(target, signal))
-  const secure = (host: string, options?: ConnectionOptions): Socket => nodeTls().connect(withTrust({ ...options, socket, host }))
+  const secure = (host: string, options?: ConnectionOptions): Socket => connectTls(withTrust({ ...options, socket, host }))
   try {
     return ownRequest({
       method,

@@ -1,6 +1,7 @@
 /** Performs one diagnostic TLS handshake without a client certificate. No data reaches an app. */
 import type { X509Certificate } from 'node:crypto'
-import { connect as connectTls, type ConnectionOptions, type TLSSocket } from 'node:tls'
+import type { ConnectionOptions, TLSSocket } from 'node:tls'
+import { connectTls } from '../tls/connect-tls.ts'
 import { peerLeaf } from '../tls/peer-leaf.ts'
 import { type PlainTarget, dialTcp } from './connect.ts'
 

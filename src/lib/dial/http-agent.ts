@@ -15,20 +15,12 @@ interface CreatesSockets {
   createSocket(request: ClientRequest, options: SocketOptions, done: (error: unknown) => void): void
 }
 
-class OwnRequest extends ClientRequest {
-  override onSocket(...given: [socket: Socket]): void {
-    super.onSocket(...given)
-    const socket = given[0] as TLSSocket | undefined
-    if (socket?.encrypted && socket.bytesRead === 0) hideHandshakeBytes(socket)
-  }
-}
-
 /**
  * Like `http.request`, with the protocol of `options.agent`. An app in this process may have wrapped `http.request`, as OpenTelemetry does.
  * The wrapper would trace the requests of isthmus, and each export of spans would cause the next.
  */
 export function ownRequest(options: RequestOptions, onResponse?: (response: IncomingMessage) => void): ClientRequest {
-  return new OwnRequest({ ...options, protocol: (options.agent as { protocol?: string } | undefined)?.protocol }, onResponse)
+  return new ClientRequest({ ...options, protocol: (options.agent as { protocol?: string } | undefined)?.protocol }, onResponse)
 }
 
 export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agent {
@@ -36,7 +28,9 @@ export function httpAgent(isTls: boolean, agentOptions: AgentOptions = {}): Agen
   const createSocket = agent.createSocket.bind(agent)
   const createConnection = agent.createConnection.bind(agent)
   // `tls.connect` already supports the option `socket`; for plain connections it is applied here.
-  if (isTls) agent.createConnection = (options, done) => createConnection(withTrust(options as ConnectionOptions), done)
+  if (isTls)
+    agent.createConnection = (options, done) =>
+      hideHandshakeBytes(createConnection(withTrust(options as ConnectionOptions), done) as Socket)
   else agent.createConnection = (options: SocketOptions, done) => options.socket ?? createConnection(options, done)
   agent.createSocket = (request, options, onCreated) => {
     const [host, port] = [options.host ?? '', Number(options.port)]

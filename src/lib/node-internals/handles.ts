@@ -67,14 +67,22 @@ export function setBlocking(stream: object, on: boolean): void {
 }
 
 /**
- * Node fails an HTTP request whose socket has unread bytes, so that no stale response is taken for its own. Call this right after a new TLS
- * socket was assigned to a request: its unread bytes are only the server's handshake. Node's check runs in the next tick.
+ * Node fails an HTTP request whose socket has unread bytes, so that no stale response is taken for its own. On a new TLS connection, those
+ * bytes are the server's handshake or session tickets. So this turns the check off until the server has sent data.
  */
-export function hideHandshakeBytes(socket: object): void {
-  const handle = streamHandleOf(socket)
-  if (handle === undefined) return
-  handle.hasPendingRead = () => false
-  process.nextTick(() => delete handle.hasPendingRead)
+export function hideHandshakeBytes<S extends Socket>(socket: S): S {
+  const hide = () => {
+    const handle = streamHandleOf(socket)
+    if (handle?.hasPendingRead) handle.hasPendingRead = hasPendingData
+  }
+  // Node replaces the handle for each address that it tries.
+  if (socket.connecting) socket.once('connect', hide)
+  hide()
+  return socket
+}
+
+function hasPendingData(this: StreamHandle): boolean {
+  return this.bytesRead !== 0 && this._parent?.hasPendingRead?.() === true
 }
 
 /**

@@ -7,7 +7,7 @@ import { connect, isIP, type Socket } from 'node:net'
 import { hostPort, type HostPort } from '../../lib/net/address.ts'
 import { readProxySettings, type ProxyServer, type ProxySettings } from '../../lib/dial/proxy-settings.ts'
 import { messageOf } from '../../lib/errors.ts'
-import { nodeTls } from '../../lib/node-on-demand.ts'
+import { connectTls } from '../../lib/tls/connect-tls.ts'
 import { withTrust } from '../../lib/tls/tls-trust.ts'
 import type { ConnectFailure, RequestHandler } from '../http1/request-handler.ts'
 import type { UpstreamPort } from '../outbound/outbound.ts'
@@ -126,9 +126,7 @@ async function dial({ host, port, isTls = false }: HostPort & { isTls?: boolean 
 }
 
 function withTls(socket: Socket, { host, isTls }: { host: string; isTls: boolean }): Socket | Promise<Socket> {
-  return isTls
-    ? opened(nodeTls().connect(withTrust({ socket, host, ...(isIP(host) === 0 && { servername: host }) })), 'secureConnect')
-    : socket
+  return isTls ? opened(connectTls(withTrust({ socket, host, ...(isIP(host) === 0 && { servername: host }) })), 'secureConnect') : socket
 }
 
 async function opened(socket: Socket, event: string): Promise<Socket> {

@@ -3,7 +3,8 @@
  * the roots of the upstream, and its SPIFFE ID against the allowed IDs, byte for byte.
  */
 import type { X509Certificate } from 'node:crypto'
-import { connect as connectTls, type ConnectionOptions, type SecureContext, type TLSSocket } from 'node:tls'
+import type { ConnectionOptions, SecureContext, TLSSocket } from 'node:tls'
+import { connectTls } from '../../lib/tls/connect-tls.ts'
 import { refused, settle, type DialFailure, type Dialed, dialTcp, tryOpen } from '../../lib/dial/connect.ts'
 import { dialer } from '../../lib/dial/dialer.ts'
 import { keepAlive } from '../../lib/dial/keep-alive.ts'

@@ -4,11 +4,12 @@
  */
 import { once } from 'node:events'
 import type { Socket } from 'node:net'
-import { connect, type PeerCertificate, type TLSSocket } from 'node:tls'
+import type { PeerCertificate, TLSSocket } from 'node:tls'
 import { systemClock } from '../../../lib/clock.ts'
 import { dialer } from '../../../lib/dial/dialer.ts'
 import { messageOf } from '../../../lib/errors.ts'
 import { responseTimeout } from './response-timeout.ts'
+import { connectTls } from '../../../lib/tls/connect-tls.ts'
 import { trustOnly } from '../../../lib/tls/tls-trust.ts'
 import { serverId } from '../../../mesh/names/spiffe.ts'
 import { nodeProtocol } from '../../../wire/cluster/node-link.ts'
@@ -73,7 +74,7 @@ export async function dial(
     onTcpResult?.(true)
     // The handshake gets more time: a restarted server has many to complete, and agents that give up would have to start over.
     timer = late(handshakeTimeoutMs)
-    const secure = connect({
+    const secure = connectTls({
       socket,
       ...pair,
       ...trustOnly(trust.ca ?? []),

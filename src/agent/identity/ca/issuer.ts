@@ -6,11 +6,12 @@
 import { createPublicKey, X509Certificate, type KeyObject } from 'node:crypto'
 import { once } from 'node:events'
 import { duplexPair } from 'node:stream'
-import { connect, createServer, type TLSSocket } from 'node:tls'
+import { createServer, type TLSSocket } from 'node:tls'
 import { messageOf } from '../../../lib/errors.ts'
 import { isIssuedBy } from '../../../lib/tls/certificate-chain.ts'
 import { renewalCaveat } from '../../../lib/tls/path-restrictions.ts'
 import { certificateBlocks, joinedPems } from '../../../lib/tls/pem.ts'
+import { connectTls } from '../../../lib/tls/connect-tls.ts'
 import { trustIntermediates, trustOnly } from '../../../lib/tls/tls-trust.ts'
 import { peeringServerName } from '../../../mesh/names/sni.ts'
 import { serverId } from '../../../mesh/names/spiffe.ts'
@@ -109,7 +110,7 @@ export async function handshakeProblem(signing: SigningRoot, anchor: string, dat
     trustIntermediates(server)
     const accepted = new Promise<TLSSocket>((resolve, reject) => server.on('secureConnection', resolve).on('tlsClientError', reject))
     server.emit('connection', far)
-    const client = connect({ ...own, socket: near, servername }).on('error', () => undefined)
+    const client = connectTls({ ...own, socket: near, servername }).on('error', () => undefined)
     const [, socket] = await Promise.all([once(client, 'secureConnect'), accepted])
     return socket.on('error', () => undefined).authorized ? undefined : String(socket.authorizationError)
   } catch (error) {

@@ -3,7 +3,6 @@
  * an app that is recognized as something else is refused, because a slow or unusual one may still work.
  */
 import type { Socket } from 'node:net'
-import { connect as connectTls } from 'node:tls'
 import { otherListenerNote } from '../../../lib/dial/other-listener.ts'
 import { type AppTarget, dialApp, dialFromSource } from '../../../lib/dial/app.ts'
 import { type DialFailure, dialUnshared, settle } from '../../../lib/dial/connect.ts'
@@ -12,6 +11,7 @@ import { ipv4Loopback } from '../../../lib/dial/loopback.ts'
 import { appTlsAdvice, lateFault, clientCertificateFault, type TlsFault } from '../../../lib/dial/tls-fault.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { hostPort } from '../../../lib/net/address.ts'
+import { connectTls } from '../../../lib/tls/connect-tls.ts'
 import { withTrust } from '../../../lib/tls/tls-trust.ts'
 import type { AppUrl } from '../../../mesh/catalog/app-url.ts'
 import { hostSource } from '../../../mesh/catalog/source-address.ts'

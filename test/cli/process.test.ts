@@ -143,6 +143,11 @@ void t.test("an agent starts with Consul's own command line, and says what of it
     { code: 1, stderr: /cannot listen for gRPC .* set ports\.grpc\n$/ },
     'and ends',
   )
+  t.match(
+    await isthmus(['agent', '-dev', '-bind', '192.0.2.1', '-hcl', 'ports { http = -1, dns = -1, grpc = -1 }'], {}),
+    { code: 1, stderr: /cannot listen for gRPC with TLS on 192\.0\.2\.1:\d+: .*this host has no such address, .*--bind/ },
+    'an address that the host lacks is not blamed on another process',
+  )
   const ended = new Promise(resolve => agent.child.once('exit', resolve))
   t.same(await isthmus(['leave'], env), { code: 0, stdout: 'Graceful leave complete\n', stderr: '' })
   t.equal(await ended, 0, 'who leaves is gone')

@@ -27,7 +27,7 @@ export async function startEnvoyPort(options: EnvoyPortOptions): Promise<{ port:
       const server: TcpServer = grpc.follow(
         createServer({ noDelay: true }, socket => (tls ? tls.emit('connection', socket) : grpc.serve(socket))),
       )
-      port = await listen(server, address.host, port ?? address.port, tls ? 'grpc_tls' : 'grpc')
+      port = await listen(server, address.host, port ?? address.port, tls ? 'gRPC with TLS' : 'gRPC')
     }
   } catch (error) {
     await grpc.close()

@@ -9,11 +9,11 @@ import {
   type TLSSocket,
 } from 'node:tls'
 import { Server, ServerCredentials, status } from '@grpc/grpc-js'
-import { MeshError, messageOf } from '../../../lib/errors.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
 import { isPeeringServerName } from '../../../mesh/names/sni.ts'
 import { discoveryService, type DiscoveryCall } from '../../../wire/envoy/service.ts'
 import { messageLimits } from '../../../wire/peering/peer-stream.ts'
+import { listenError, type ListenerName } from '../../lib/listen-error.ts'
 import type { Peerings } from '../../mesh/peering/peerings.ts'
 import { readAhead } from '../../lib/read-ahead.ts'
 import { receiveWindow } from '../../lib/session-monitor.ts'
@@ -111,15 +111,11 @@ export function endCall(call: DiscoveryCall, code: keyof typeof status, details:
   call.emit('error', { code: status[code], details })
 }
 
-/** Starts listening, and returns the bound port. `key` is the port's name in the `ports` setting, for error messages. */
-export async function listen(server: TcpServer, host: string, port: number, key: string): Promise<number> {
+/** Starts listening, and returns the bound port. */
+export async function listen(server: TcpServer, host: string, port: number, name: ListenerName): Promise<number> {
   server.listen(port, host)
   await once(server, 'listening').catch((error: unknown) => {
-    throw new MeshError(
-      'unavailable',
-      `cannot listen for gRPC on ${host}:${port}: ${messageOf(error)}; stop the process that uses it, or set ports.${key}`,
-      { cause: error },
-    )
+    throw listenError(name, `${host}:${port}`, error)
   })
   return (server.address() as AddressInfo).port
 }

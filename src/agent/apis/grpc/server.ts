@@ -76,9 +76,9 @@ export async function startGrpcServer(options: GrpcServerOptions): Promise<GrpcS
     return grpc.close()
   }
   try {
-    const boundPort = await listen(grpc.follow(tls), address, port, 'grpc_tls')
+    const boundPort = await listen(grpc.follow(tls), address, port, 'gRPC with TLS')
     for (const host of more)
-      await listen(grpc.follow(createTcpServer(socket => tls.emit('connection', socket))), host, boundPort, 'grpc_tls')
+      await listen(grpc.follow(createTcpServer(socket => tls.emit('connection', socket))), host, boundPort, 'gRPC with TLS')
     logger.debug({ address, port: boundPort }, 'gRPC server is listening')
     return {
       port: boundPort,

@@ -8,6 +8,7 @@ import type { Logger } from '../../../lib/log.ts'
 import { type Origin, originOf } from '../../../lib/net/origin.ts'
 import { enforceTimeLimits } from '../../../lib/net/request-time-limits.ts'
 import { clearSocketFile, fitsSocketPath, maxSocketPathBytes } from '../../../lib/net/socket-file.ts'
+import { listenError } from '../../lib/listen-error.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
 import { ConnectionCounter } from './guard.ts'
 import { createHttpsServer, refuse, type ListenerSecurity } from './https-server.ts'
@@ -83,9 +84,10 @@ export class HttpListeners {
       if (!continuesUpload(error, socket, this.#limits.requestTimeoutMs)) refuseMalformed(error, socket as Socket)
     })
     if ('socketPath' in address) await prepareSocketPath(address.socketPath)
+    const where = 'socketPath' in address ? `unix://${address.socketPath}` : `${address.host}:${address.port}`
     const listen = () =>
       new Promise<void>((resolve, reject) => {
-        server.once('error', error => reject(cannotListen(address, error)))
+        server.once('error', error => reject(listenError(secure ? 'HTTPS' : 'HTTP', where, error)))
         server.listen('socketPath' in address ? { path: address.socketPath } : { host: address.host, port: address.port }, resolve)
       })
     if ('socketPath' in address && address.access) await listenWithAccess(address.socketPath, address.access, listen, this.#logger)
@@ -147,17 +149,6 @@ function refuseMalformed(error: NodeJS.ErrnoException, socket: Socket): void {
         ? '408 Request Timeout'
         : '400 Bad Request'
   socket.end(`HTTP/1.1 ${status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n`, () => socket.destroy())
-}
-
-function cannotListen(address: HttpAddress, error: Error): MeshError {
-  const where = 'socketPath' in address ? `unix://${address.socketPath}` : `${address.host}:${address.port}`
-  return new MeshError(
-    'unavailable',
-    `cannot listen for HTTP on ${where}: ${error.message}; stop the process that uses it, or set ports.http`,
-    {
-      cause: error,
-    },
-  )
 }
 
 async function prepareSocketPath(path: string): Promise<void> {

@@ -5,7 +5,7 @@
 import { createSocket, type Socket } from 'node:dgram'
 import { isIP } from 'node:net'
 import { systemClock, type Clock } from '../../../lib/clock.ts'
-import { MeshError, messageOf } from '../../../lib/errors.ts'
+import { messageOf } from '../../../lib/errors.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { Registry } from '../../../lib/metrics.ts'
 import type { AgentConfig } from '../../config/load.ts'
@@ -13,6 +13,7 @@ import { dnsMetrics } from './metrics.ts'
 import { Recursors } from '../../../wire/dns/recursors.ts'
 import type { Responder } from './responder.ts'
 import { createTcpServer } from '../../../wire/dns/tcp.ts'
+import { listenError } from '../../lib/listen-error.ts'
 
 export type DnsSettings = Pick<AgentConfig, 'domain' | 'altDomain' | 'recursors' | 'dnsConfig'> & { translateWanAddrs?: boolean }
 
@@ -125,11 +126,7 @@ async function bindBoth(
         logger.debug({ error: messageOf(error) }, 'a port that was free for tcp is taken for udp; trying another')
         continue
       }
-      throw new MeshError(
-        'unavailable',
-        `cannot start the DNS server on ${address}:${options.port} (${messageOf(error)}); set ports.dns to a free port, or to -1 to disable DNS`,
-        { cause: error },
-      )
+      throw listenError('DNS', `${address}:${options.port}`, error)
     }
   }
 }

@@ -13,10 +13,11 @@ import {
   type SecureContextOptions,
   type TLSSocket,
 } from 'node:tls'
-import { MeshError, messageOf } from '../../../lib/errors.ts'
+import { messageOf } from '../../../lib/errors.ts'
 import { trustIntermediates, trustOnly } from '../../../lib/tls/tls-trust.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { nodeProtocol } from '../../../wire/cluster/node-link.ts'
+import { listenError } from '../../lib/listen-error.ts'
 import type { CertificateAuthority } from '../../identity/ca/authority.ts'
 import { keepCertificateFresh, type ServerCertificate } from '../../identity/ca/fresh-certificate.ts'
 import { OpenSockets } from '../../lib/open-sockets.ts'
@@ -120,11 +121,7 @@ export async function startNodePort(options: NodePortOptions): Promise<NodePort>
   } catch (error) {
     rotation.close()
     sessions.close()
-    throw new MeshError(
-      'unavailable',
-      `cannot listen for agents of other hosts on ${options.host}:${options.port}: ${messageOf(error)}; stop the process that uses it, or set ports.server`,
-      { cause: error },
-    )
+    throw listenError('agents of other hosts', `${options.host}:${options.port}`, error)
   }
   return {
     port: (tls.address() as AddressInfo).port,

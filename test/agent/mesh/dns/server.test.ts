@@ -272,7 +272,7 @@ void t.test('a port that is taken is named, with what to do', async t => {
   })
   await t.rejects(again, {
     code: 'unavailable',
-    message: new RegExp(`cannot start the DNS server on 127.0.0.1:${dns.port} .*set ports.dns`),
+    message: new RegExp(`cannot listen for DNS on 127.0.0.1:${dns.port}: .*set ports.dns`),
   })
 })
 

@@ -11,6 +11,7 @@ import { logLevel, type Logger } from '../lib/log.ts'
 import { followsFileMeta } from '../mesh/catalog/single-host.ts'
 import { openAgentLog } from './wiring/telemetry/agent-log.ts'
 import { ownApi } from './operations/apply/own-api.ts'
+import { dnsProblem } from './operations/diagnostics/dns-problem.ts'
 import type { ClientOptions } from './client-agent.ts'
 import { checkConsulData } from './config/consul-data.ts'
 import type { JoinSettings } from './config/join-settings.ts'
@@ -61,6 +62,8 @@ export interface Agent {
   readonly isNewCluster: boolean
   /** Resolves when a client has asked the agent to leave. The program that started it must then close it. */
   readonly left: Promise<void>
+  /** Says why DNS can find no service, and what to do. A client agent may first wait for a server. */
+  dnsProblem(): Promise<string | undefined>
   /** Reads the configuration again and applies what can change at run time. If it is invalid, this fails and changes nothing. */
   reload(): Promise<void>
   /** Removes a client agent's node from its cluster, then resolves `left`. */
@@ -134,6 +137,7 @@ export async function startAgent(sources: ConfigSources, options: AgentOptions =
       dnsPort,
       grpcTlsPort,
       isNewCluster,
+      dnsProblem: () => dnsProblem(parts).then(problem => problem && `${problem.Text} ${problem.Advice}`),
       left,
       async reload() {
         await parts.lifecycle.reload()

@@ -34,6 +34,7 @@ import { ofClientAgent } from './operations/diagnostics/notified-problems.ts'
 import type { Subject } from '../wire/cluster/notified-problems.ts'
 import { Notifier } from './operations/notify/notifier.ts'
 import { factsOf, ownNode } from './wiring/self/own-facts.ts'
+import { usesLoopbackDns } from './config/loopback-dns.ts'
 import { warnOfRestartSettings } from './config/reloading.ts'
 import { dnsAddressMeta, sidecarsTokenMeta } from '../mesh/catalog/single-host.ts'
 import { identitiesAtServer, SidecarsToken } from './operations/apps/sidecars-token.ts'
@@ -160,6 +161,7 @@ export async function wireClient(given: AgentConfig, settings: JoinSettings, opt
     acl,
     defaultToken,
     dnsToken,
+    usesLoopbackDns: usesLoopbackDns(config),
     storeProblem: () => store.problem,
     centralConfig: centralConfigOf((path, headers) => relay.request(path, headers)),
   }

@@ -55,6 +55,7 @@ import { Partitions } from './wiring/partitions/partitions.ts'
 import { defaultPartition } from '../mesh/names/partition-name.ts'
 import type { AgentOptions, OpenedAgent } from './agent.ts'
 import { dataPlace } from './config/data-place.ts'
+import { usesLoopbackDns } from './config/loopback-dns.ts'
 import { openAccessControl, openCa } from './wiring/server-identity.ts'
 import { openPeering } from './wiring/server-peering.ts'
 import { openOwnServices, openManagedServices } from './wiring/server-host.ts'
@@ -72,8 +73,8 @@ export async function openServer(given: AgentConfig, context: WiringOptions): Pr
   const dns = {
     ...names,
     tables,
-    resolver,
-    defaultToken: () => acl.agentTokens.forDns(),
+    resolver: parts.usesLoopbackDns ? acl.loopbackResolver : resolver,
+    defaultToken: parts.dnsToken,
     metrics,
     logger: context.logger,
     datacenter: config.datacenter,
@@ -218,6 +219,7 @@ export async function wireAgent(given: AgentConfig, options: WiringOptions): Pro
       acl,
       defaultToken: () => acl.agentTokens.get('default'),
       dnsToken: () => acl.agentTokens.forDns(),
+      usesLoopbackDns: usesLoopbackDns(config),
     }
     const names = {
       ...services.names,

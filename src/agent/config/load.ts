@@ -50,7 +50,7 @@ type Settings = Record<string, unknown>
 export function loadConfig(sources: ConfigSources, network: HostNetwork = readHostNetwork()): AgentConfig {
   const dev = sources.dev ?? false
   const host = addressesOf(network)
-  const { file, unserved, warnings } = readSources(sources, host)
+  const { file, unserved, warnings, hasAclBlock } = readSources(sources, host)
   if (!dev && file.dataDir === undefined) {
     throw new MeshError(
       'invalid',
@@ -76,6 +76,7 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
   }
   return {
     ...settled,
+    hasAclBlock,
     join: join && withFiles(join, file.dataDir),
     asSecure: () => loadConfig({ ...sources, flags: { ...sources.flags, secure: true } }, network),
     warnings: [...warnings, ...settled.warnings],
@@ -118,7 +119,7 @@ function addressesOf(network: HostNetwork): () => readonly HostAddress[] {
 function readSources(
   sources: ConfigSources,
   host: () => readonly HostAddress[],
-): { file: FileConfig; unserved: UnservedConfig; warnings: string[]; hasSettings: boolean } {
+): { file: FileConfig; unserved: UnservedConfig; warnings: string[]; hasSettings: boolean; hasAclBlock: boolean } {
   const warnings: string[] = []
   const notes: Record<Role, string[]> = { server: [], client: [] }
   const note = (from: string, more: Record<Role, string[]>) => {
@@ -162,12 +163,12 @@ function readSources(
       warnings.push(...lines.map(line => `${path}: ${line}; the key has no effect and is ignored`))
     }
     warnings.push(...checkUnenforcedKeys(unserved.value, dataDir))
+    const keys = fragments.flatMap(each => Object.keys({ ...each.served, ...each.unserved }))
     // Files that only define services and checks have no settings of the agent.
-    const hasSettings = fragments.some(each =>
-      Object.keys({ ...each.served, ...each.unserved }).some(key => !/^(?:service|check)s?$/i.test(key)),
-    )
+    const hasSettings = keys.some(key => !/^(?:service|check)s?$/i.test(key))
+    const hasAclBlock = keys.some(key => key.toLowerCase() === 'acl')
     const role = isClient(served.value, unserved.value, sources.dev ?? false) ? 'client' : 'server'
-    return { file: served.value, unserved: unserved.value, warnings: [...warnings, ...notes[role]], hasSettings }
+    return { file: served.value, unserved: unserved.value, warnings: [...warnings, ...notes[role]], hasSettings, hasAclBlock }
   }
   const lines = [served, unserved].flatMap(each => (each.ok ? [] : each.issues)).map(each => issueText(each))
   throw new MeshError(

@@ -25,8 +25,9 @@ const reloaded = new Set<keyof AgentConfig>([
   // Applied by the program that runs the agent.
   'watches',
   'warnings',
-  // Not a setting.
+  // Not settings.
   'asSecure',
+  'hasAclBlock',
 ])
 
 /** Settings whose names in the files differ from those of `AgentConfig`. */

@@ -82,13 +82,15 @@ export interface AgentConfig extends Omit<
   sidecarPorts: { min: number; max: number }
   exposePorts: { min: number; max: number }
   dev: boolean
+  /** True if the operator wrote an `acl` block, or one of its deprecated keys. */
+  hasAclBlock: boolean
   /** Returns this configuration with `secure = true`. A server learns only from its store whether that applies. */
   asSecure: () => AgentConfig
   /** Warnings for the operator, about settings without effect and choices that the agent made. */
   warnings: string[]
 }
 
-export type ResolvedConfig = Omit<AgentConfig, 'asSecure'>
+export type ResolvedConfig = Omit<AgentConfig, 'asSecure' | 'hasAclBlock'>
 
 export function resolveConfig(
   given: FileConfig,

@@ -135,6 +135,8 @@ export const FileConfig = z.object({
   altDomain: z.string().optional(),
   recursors: z.array(z.string()).default([]),
   dnsConfig: DnsConfig.prefault({}),
+  /** If false, DNS on loopback needs a token like any other. On a server, that also applies to its client agents. */
+  loopbackDns: z.boolean().default(true),
   peering: z
     .object({ enabled: ofServers(z.boolean().default(true), undefined, true), allowPlaintext: ofServers(z.boolean().default(false)) })
     .prefault({}),

@@ -26,7 +26,8 @@ import type { ClientLink } from './client-link.ts'
 /** A joined host waits this long for a slow server, and then its proxies must ask again. Their requests time out after 10 s. */
 export const currentRulesMs = 8000
 
-interface CacheOptions extends ClientLink, Pick<LocalParts, 'tables' | 'localAgent' | 'metrics' | 'defaultToken' | 'dnsToken'> {
+interface CacheOptions
+  extends ClientLink, Pick<LocalParts, 'tables' | 'localAgent' | 'metrics' | 'defaultToken' | 'dnsToken' | 'usesLoopbackDns'> {
   acl: ClientAccess
   relay: Relay
   tokens: RegistrationTokens
@@ -81,11 +82,12 @@ export function openClientCaches(options: CacheOptions) {
   )
   // Disconnect before the snapshot streams close; see `isClosing`.
   closing.keep(connection)
-  const names = closing.keep(new RemoteNames({ link: connection, partition, defaultToken: dnsToken, metrics, clock, logger }))
+  const viewer = { defaultToken: dnsToken, usesLoopbackDns: options.usesLoopbackDns }
+  const names = closing.keep(new RemoteNames({ link: connection, partition, ...viewer, metrics, clock, logger }))
   if (dataDir) {
     const path = join(dataDir, clientDirectory, 'dns-names.json')
     const { updates } = names
-    closing.keep(new NameDiskCache({ updates, path, secret, defaultToken: dnsToken, clock, logger }))
+    closing.keep(new NameDiskCache({ updates, path, secret, ...viewer, clock, logger }))
   }
   // Restart open streams and reads, or they would stay authorized by the previous default token when ACLs are enforced.
   acl.agentTokens.onChange(() => {

@@ -3,6 +3,7 @@ import { Closing } from '../../lib/closing.ts'
 import { AccessControl, type AccessControlOptions } from '../identity/acl/access-control.ts'
 import { CertificateAuthority, type CertificateAuthorityOptions } from '../identity/ca/authority.ts'
 import type { AgentConfig } from '../config/load.ts'
+import { grantsLoopbackDns } from '../config/loopback-dns.ts'
 import { withManagementToken } from './self/own-access.ts'
 import type { Servers } from '../nodes/servers/servers.ts'
 
@@ -13,9 +14,8 @@ export async function openAccessControl(
 ): Promise<AccessControl> {
   const { defaultIntentionPolicy, needsAcls: openAddress, secure, datacenter, nodeName: node, dataDir } = config
   const settings = secure ? withManagementToken(config.acl, dataDir, parts) : config.acl
-  const acl = closing.keep(
-    new AccessControl({ ...parts, settings, defaultIntentionPolicy, openAddress, secure, datacenter, node, dataDir }),
-  )
+  const policies = { settings, defaultIntentionPolicy, grantsLoopbackDns: grantsLoopbackDns(config) }
+  const acl = closing.keep(new AccessControl({ ...parts, ...policies, openAddress, secure, datacenter, node, dataDir }))
   await acl.start()
   return acl
 }

@@ -15,6 +15,8 @@ export const ClusterAcl = z.object({
   defaultPolicy: policy,
   /** Applies to calls between services that no intention matches. */
   defaultIntentionPolicy: policy,
+  /** True if a DNS server on loopback finds services without a token. Only diagnostics read it, so a change ends no long poll. */
+  hasLoopbackDns: z.boolean().optional(),
 })
 export type ClusterAcl = z.infer<typeof ClusterAcl>
 

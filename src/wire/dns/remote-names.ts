@@ -143,10 +143,10 @@ export const NamesCall = z.object({
   /** Random id of the set of watched names. The agent picks a new one after each failed call, because changes may have been lost with it. */
   session: z.string().min(1).max(64),
   /**
-   * Starts the session, which can then see the names that this ACL token may read. Without `begin`, a call for an unknown session is
-   * refused.
+   * Starts the session, which can then see the names that this ACL token may read. With `usesLoopbackDns`, an empty token gets the
+   * permissions of loopback DNS. Without `begin`, a call for an unknown session is refused.
    */
-  begin: z.object({ token: z.string().max(256) }).optional(),
+  begin: z.object({ token: z.string().max(256), usesLoopbackDns: z.boolean().optional() }).optional(),
   /** Names to answer now and to watch, each with the version that the agent has, or an empty string. */
   ask: z
     .array(z.tuple([key, z.string().max(64)]))

@@ -38,6 +38,8 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
   const token = await until('there is a join token', async () => /^[\w+/=-]{100,}$/m.exec(made.log())?.[0])
   const host = agent('web-1', `http = ${http2} dns = ${dns2}`, '', ['--join', token])
   await isUp(http2)
+  const warns = async () => [server, host].every(each => /^Warning: This agent's DNS has no token.*builtin\/dns/m.test(each.log()))
+  await t.resolves(until('both agents warn', warns), 'the first lines say that DNS finds nothing, and name the remedy')
 
   const create = async (rules: string) => {
     const name = `p${Math.random().toString(36).slice(2)}`
@@ -67,7 +69,7 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
     ['server', http, dns],
     ['host', http2, dns2],
   ] as const) {
-    await t.test(`check warns while the DNS of the ${name} lacks a token, and its advice works`, async t => {
+    await t.test(`check warns while the DNS of the ${name} lacks a token, or has a deleted one`, async t => {
       const run = (line: string, stdin = '') => isthmus(line.split(' '), { env: { ISTHMUS_HTTP_TOKEN: root }, stdin })
       const finding = async () => {
         const results = JSON.parse((await run(`check --format json --http-addr 127.0.0.1:${api}`)).stdout) as Result[]
@@ -75,7 +77,8 @@ t.test('a host judges its own requests by the tokens of the cluster', async t =>
       }
       const missing = await finding()
       t.match(missing, { State: 'warning', Text: 'has no token' })
-      const [, creating = '', setting = ''] = /isthmus (.*) \| isthmus (.*)$/.exec(missing!.Next as string)!
+      const [, creating = ''] = /isthmus (acl token create .*)$/.exec(missing!.Next as string)!
+      const setting = `acl set-agent-token dns - --http-addr 127.0.0.1:${api}`
       const created = (await run(creating)).stdout
       await run(setting, created)
       t.equal((await dig(port, 'web.service.consul', 'A')).rcode, 'NOERROR')

@@ -113,6 +113,8 @@ export interface LocalParts extends CommonParts {
   lifecycle: Lifecycle
   /** The token of the agent's DNS server; empty if it has none. */
   dnsToken: () => string
+  /** True if this agent's DNS may find services without a token, provided that the cluster allows it. */
+  usesLoopbackDns: boolean
   /** The `Config` of proxy-defaults, which everybody may read. Never fails: without a server, it is what was last known. */
   centralConfig(token: string): Promise<Readonly<Record<string, unknown>> | undefined>
   /** Serves the API on a connection in memory. It is set once the HTTP server runs. */

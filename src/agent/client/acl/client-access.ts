@@ -109,6 +109,10 @@ export class ClientAccess implements AgentAccess {
     return this.resolver.cluster.defaultIntentionPolicy
   }
 
+  get hasLoopbackDns(): boolean {
+    return this.resolver.cluster.hasLoopbackDns === true
+  }
+
   setAgentToken(name: string, secret: string): void {
     this.agentTokens.set(name, secret)
     void this.#ownTokens.run()

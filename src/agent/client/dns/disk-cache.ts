@@ -1,6 +1,7 @@
 /**
  * Saves the DNS name cache in a file, so that an agent that restarts while no server is reachable still resolves the names that its host
- * uses. The cache holds only what the default token may read, so the file is ignored if that token has changed.
+ * uses. The cache holds only what the default token may read, so the file is ignored if that token has changed, or if the
+ * agent no longer uses loopback DNS.
  */
 import { createHmac } from 'node:crypto'
 import { readFileSync, statSync, utimesSync } from 'node:fs'
@@ -22,11 +23,16 @@ export interface NameDiskCacheOptions {
   /** HMAC key that only this agent knows, so that the file does not reveal the token. */
   secret: string
   defaultToken: () => string
+  usesLoopbackDns?: boolean
   clock: Clock
   logger: Logger
 }
 
-const File = z.object({ token: z.string(), names: z.array(z.tuple([z.string(), z.string(), z.unknown()])) })
+const File = z.object({
+  token: z.string(),
+  usesLoopbackDns: z.boolean().optional(),
+  names: z.array(z.tuple([z.string(), z.string(), z.unknown()])),
+})
 const writeEveryMs = 15_000
 
 export class NameDiskCache {
@@ -51,8 +57,8 @@ export class NameDiskCache {
     const { updates, path, clock, logger } = this.#options
     const { cache } = updates
     try {
-      const { token, names } = File.parse(JSON.parse(verifiedText(readFileSync(path))))
-      if (token !== this.#tokenDigest()) return
+      const { token, usesLoopbackDns, names } = File.parse(JSON.parse(verifiedText(readFileSync(path))))
+      if (token !== this.#tokenDigest() || (usesLoopbackDns && !this.#options.usesLoopbackDns)) return
       for (const [key, version, answer] of names) {
         const subject = parseNameKey(key)
         if (!subject) continue
@@ -67,7 +73,7 @@ export class NameDiskCache {
   }
 
   async #write(): Promise<void> {
-    const { updates, path, logger } = this.#options
+    const { updates, path, usesLoopbackDns, logger } = this.#options
     const { cache } = updates
     if (cache.revision === this.#written) return this.#confirm()
     this.#written = cache.revision
@@ -81,7 +87,7 @@ export class NameDiskCache {
       })
     try {
       makeDirectory(dirname(path))
-      await replaceSecretFile(path, withChecksum(JSON.stringify({ token: this.#tokenDigest(), names })))
+      await replaceSecretFile(path, withChecksum(JSON.stringify({ token: this.#tokenDigest(), usesLoopbackDns, names })))
       this.#confirm()
     } catch (error) {
       logger.warn({ path, error: messageOf(error) }, 'cannot persist cached names; after a restart DNS needs a server for them')

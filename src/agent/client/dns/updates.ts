@@ -25,6 +25,7 @@ export interface NameUpdatesOptions {
   link: ServerLink
   /** The token whose permissions decide which names are visible. */
   defaultToken: () => string
+  usesLoopbackDns?: boolean
   clock: Clock
   logger: Logger
 }
@@ -135,12 +136,12 @@ export class NameUpdates {
   /** Starts a session: sends the cached names to a server, most recently used first, and applies the changes that it returns. */
   async #begin(signal: AbortSignal): Promise<void> {
     const session = randomUUID()
-    const token = this.#token
+    const begin = { token: this.#token, usesLoopbackDns: this.#options.usesLoopbackDns }
     const keys = this.cache.keys()
     this.#dropped = []
     for (let at = 0; at === 0 || at < keys.length; at += namesCallLimits.names) {
       const ask = keys.slice(at, at + namesCallLimits.names).map((key): [string, string] => [key, this.cache.get(key)?.version ?? ''])
-      const reply = await this.#call({ session, ask, ...(at === 0 && { begin: { token } }) }, signal)
+      const reply = await this.#call({ session, ask, ...(at === 0 && { begin }) }, signal)
       if (!reply.isKnown) throw new MeshError('unavailable', 'the server closed the session')
       this.#apply(session, reply)
     }

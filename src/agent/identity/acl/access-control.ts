@@ -95,7 +95,8 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     const kept = records.defaultPolicy
     if (records.mode === undefined && enabled) {
       await this.#writeMode('enforce')
-      logger.warn({ defaultPolicy: this.resolver.defaultPolicy }, 'acl.enabled = true: ACLs are enforced in this cluster from now on')
+      const cause = this.#options.secure ? 'secure mode' : 'acl.enabled = true'
+      logger.warn({ defaultPolicy: this.resolver.defaultPolicy }, `${cause}: ACLs are enforced in this cluster from now on`)
     } else if (this.mode !== 'off' && kept !== this.resolver.defaultPolicy) {
       await this.#writeMode(this.mode)
       if (kept !== undefined) logger.warn({ before: kept, defaultPolicy }, 'the default policy of ACLs was changed by acl.default_policy')

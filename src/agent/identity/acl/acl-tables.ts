@@ -59,6 +59,8 @@ export class AclTables {
   mode: AclMode | undefined
   /** The default policy. It is stored with the mode, so that a configuration without an `acl` block does not fall back to `allow`. */
   defaultPolicy: DefaultPolicy | undefined
+  /** True if the cluster was created with loopback DNS. */
+  hasLoopbackDns = false
   /** Increases with each change of policies, roles and the mode. Authorizers that were compiled before may be outdated. */
   rulesVersion = 0
 
@@ -108,6 +110,7 @@ export class AclTables {
       plain('acl/auth-method/', AuthMethod, this.authMethods),
       plain('acl/binding-rule/', BindingRule, this.bindingRules),
       { prefix: 'acl/mode/', apply: change => this.#applyMode(change), clear: () => (this.mode = this.defaultPolicy = undefined) },
+      { prefix: 'dns/', apply: change => this.#applyLoopbackDns(change), clear: () => (this.hasLoopbackDns = false) },
       { prefix: 'acl/bootstrap/', apply: change => this.#bootstrap.apply(change), clear: () => this.#bootstrap.clear() },
     ]
   }
@@ -177,6 +180,11 @@ export class AclTables {
     this.defaultPolicy =
       value === undefined || (known && defaultPolicy === undefined) ? undefined : defaultPolicy === 'allow' ? 'allow' : 'deny'
     this.rulesVersion += 1
+    this.#topics.touch(aclModeTopic)
+  }
+
+  #applyLoopbackDns({ value }: Change): void {
+    this.hasLoopbackDns = value !== undefined
     this.#topics.touch(aclModeTopic)
   }
 

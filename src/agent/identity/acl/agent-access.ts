@@ -12,6 +12,8 @@ export interface AgentAccess {
   readonly defaultPolicy: DefaultPolicy
   /** The policy for calls between services that no intention matches. */
   readonly defaultIntentionPolicy: DefaultPolicy
+  /** True if the cluster lets a DNS server on loopback find services without a token. */
+  readonly hasLoopbackDns: boolean
   readonly settings: AclSettings
   readonly denials: Denials
   /** Replaces one of the agent's own tokens. `name` is the token's name in the HTTP API. */

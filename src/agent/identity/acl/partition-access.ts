@@ -18,6 +18,7 @@ import { Denials } from './denials.ts'
 import { contentHash } from './grants.ts'
 import { Logins } from './logins.ts'
 import { Policies } from './policies.ts'
+import { changedResolver, type Resolver } from './resolver.ts'
 import { TokenResolver } from './token-resolver.ts'
 import { Tokens } from './tokens.ts'
 
@@ -33,6 +34,7 @@ export interface PartitionAccessOptions {
   settings: AclSettings
   /** `default_intention_policy`, if the configuration sets it. */
   defaultIntentionPolicy: DefaultPolicy | undefined
+  grantsLoopbackDns: boolean
   datacenter: string
   node: string
   clock: Clock
@@ -43,6 +45,8 @@ export class PartitionAccess {
   readonly #options: PartitionAccessOptions
   readonly settings: AclSettings
   readonly resolver: TokenResolver
+  /** Replaces `resolver` for the DNS of an agent that uses loopback DNS. No request to the API may use it. */
+  readonly loopbackResolver: Resolver
   readonly tokens: Tokens
   readonly policies: Policies
   readonly logins: Logins
@@ -61,10 +65,18 @@ export class PartitionAccess {
     const trustedMs = downPolicy === 'deny' ? Math.max(ttlMs, cutOffMs) : maxExtendedMs
     const isOutdated = hasOtherServers ? () => tables.lagMs > trustedMs : undefined
     this.resolver = new TokenResolver({ ...options, agentTokens, denials, catchUp, isOutdated, configuredDefault: settings.defaultPolicy })
+    const { resolver } = this
+    this.loopbackResolver = changedResolver(resolver, {
+      resolve: secretId => (secretId === '' ? resolver.resolveLoopbackDns() : undefined) ?? resolver.resolve(secretId),
+    })
   }
 
   get mode(): AclMode {
     return this.resolver.mode
+  }
+
+  get hasLoopbackDns(): boolean {
+    return this.resolver.resolveLoopbackDns()?.authorizer.allowsAny('service', 'read') ?? false
   }
 
   /** True once the cluster has had a management token. Until then, only callers on the agent's own machine may manage the ACL mode. */

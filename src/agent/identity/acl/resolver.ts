@@ -19,6 +19,8 @@ export interface Resolved {
   partition?: string
   /** Whether the token has permissions in another partition. Absent if it has none outside its own. */
   reaches?: ((partition: string) => boolean) | undefined
+  /** True if DNS must omit the metadata of nodes, although the authorizer may read them. */
+  hidesNodeMeta?: boolean
 }
 
 export interface Resolver {
@@ -43,3 +45,18 @@ export const unrestricted: Resolved = { authorizer: managementAuthorizer, access
 
 /** A resolver that allows everything, for listeners without ACLs. */
 export const openResolver: Resolver = { mode: 'off', deniesByDefault: false, resolve: () => unrestricted, noteDenied() {} }
+
+/** Returns a resolver that follows `resolver`, except for the given methods. */
+export function changedResolver(resolver: Resolver, changes: Partial<Pick<Resolver, 'resolve' | 'noteDenied'>>): Resolver {
+  return {
+    get mode() {
+      return resolver.mode
+    },
+    get deniesByDefault() {
+      return resolver.deniesByDefault
+    },
+    resolve: secretId => resolver.resolve(secretId),
+    noteDenied: (...denial) => resolver.noteDenied(...denial),
+    ...changes,
+  }
+}

@@ -30,6 +30,8 @@ export interface TokenResolverOptions {
   records: AclTables
   agentTokens: Pick<AgentTokens, 'isRecovery'>
   configuredDefault: DefaultPolicy | undefined
+  /** Whether this server's configuration allows loopback DNS. */
+  grantsLoopbackDns?: boolean
   datacenter: string
   node: string
   clock: Clock
@@ -63,6 +65,8 @@ const management = ruleSource(partitionManagement.name, partitionManagement.rule
 
 const noRights = ruleSource('no rights', noRightsRules)
 
+const loopbackDns = ruleSource('loopback DNS', templateRules({ templateName: 'builtin/dns' }))
+
 const outdated = () =>
   new MeshError(
     'invalid',
@@ -72,6 +76,8 @@ const outdated = () =>
 export class TokenResolver implements Resolver {
   readonly #options: TokenResolverOptions
   readonly #resolved = new WeakMap<AclToken, { version: number; owner: AclToken | undefined; resolved: Resolved | MeshError }>()
+  /** The permissions of loopback DNS, by those of the anonymous token. */
+  readonly #ofLoopbackDns = new WeakMap<Resolved, Resolved>()
   readonly #compiler: RuleCompiler
 
   readonly learn: Resolver['learn']
@@ -115,6 +121,23 @@ export class TokenResolver implements Resolver {
     if (!home || !token) return agentTokens.isRecovery(secret) ? this.#recovery() : this.#unknown()
     if (!home.isValid(token, clock.nowMs())) return this.#unknown()
     return this.#ofToken(token, home)
+  }
+
+  /**
+   * Returns the permissions of a DNS server on loopback that has no token; undefined if the cluster does not grant any. They are those of
+   * the anonymous token together with the template `builtin/dns`, so a rule that denies a service to anonymous requests also hides it there.
+   */
+  resolveLoopbackDns(): Resolved | undefined {
+    const { records, grantsLoopbackDns } = this.#options
+    if (!grantsLoopbackDns || !records.cluster.hasLoopbackDns) return undefined
+    const anonymous = this.resolve('')
+    if (anonymous instanceof MeshError) return undefined
+    return this.#ofLoopbackDns.getOrInsertComputed(anonymous, () => {
+      const rules = this.rulesOf('')
+      if (rules instanceof MeshError) return anonymous
+      const authorizer = this.#compile([...rules.sources, loopbackDns])
+      return { ...anonymous, authorizer, hidesNodeMeta: !anonymous.authorizer.allowsAll('node', 'read') }
+    })
   }
 
   /** The permissions of a token by its accessor. Undefined if there is no such token, or if one of its policies cannot be parsed. */

@@ -8,7 +8,7 @@ import type { Freshness } from '../../../mesh/peering/freshness.ts'
 import type { Node } from '../../../mesh/catalog/node.ts'
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 import type { GroupLookup } from '../../../mesh/catalog/prepared-query.ts'
-import type { InstanceKind, NamedInstance, NamedQuery } from '../../../wire/dns/remote-names.ts'
+import type { InstanceKind, NamedInstance, NamedNode, NamedQuery } from '../../../wire/dns/remote-names.ts'
 import type { Resolver } from '../../identity/acl/resolver.ts'
 import { addressOfName } from '../../state/catalog/member-addresses.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
@@ -47,7 +47,14 @@ export function namesFor(
   const { tables, query, ...rest } = options
   const visibleTo: VisibleTo = secretId => viewer?.filter(secretId) ?? (nodes => nodes)
   const seen = viewer?.isUnrestricted !== false ? tables : new VisibleTables(tables, viewer)
-  return new CatalogNames({ ...rest, tables: seen, partition: tables.partitionName, query: asked => query(asked, visibleTo) })
+  const { hidesNodeMeta } = viewer ?? options
+  return new CatalogNames({
+    ...rest,
+    hidesNodeMeta,
+    tables: seen,
+    partition: tables.partitionName,
+    query: asked => query(asked, visibleTo),
+  })
 }
 
 interface CatalogNamesOptions {
@@ -60,6 +67,7 @@ interface CatalogNamesOptions {
   /** The partition that the tables belong to. */
   partition: string
   onlyPassing: boolean
+  hidesNodeMeta?: boolean | undefined
   /** Resolves names of other partitions. If absent, such names do not exist. */
   foreign?: Pick<Names, 'of'>
 }
@@ -93,7 +101,7 @@ export class CatalogNames implements Names {
       return known
     }
     const { value, topics, index } = readInstances(tables, kind, service, peer)
-    const instances = usableOf(value, onlyPassing)
+    const instances = this.#shown(usableOf(value, onlyPassing))
     const usable = { value: instances, topics, index, checkedAtRevision: revision }
     // Only services with instances are cached, so that a flood of unknown names does not evict them.
     if (instances.length > 0) this.#usable.set(key, usable)
@@ -110,14 +118,13 @@ export class CatalogNames implements Names {
       weight: weightOf(instance),
       isPassing: aggregateStatus(instance.checks) === 'passing',
     }))
-    return { ...rest, instances: partition === undefined ? instances : instances.map(withoutNode) }
+    return { ...rest, instances: partition === undefined ? this.#shown(instances) : instances.map(withoutNode) }
   }
 
-  node(node: string, peer: string): Found<Node | undefined> {
-    const { tables, whole } = this.#options
-    if (peer === '') return tables.node(node)
-    const mayRead = [...tables.importedPeers()].includes(peer)
-    return { value: mayRead ? whole.peerNode(peer, node) : undefined, topics: undefined }
+  node(node: string, peer: string): Found<NamedNode | undefined> {
+    const { tables, hidesNodeMeta } = this.#options
+    const { value, topics } = peer === '' ? tables.node(node) : this.#peerNode(node, peer)
+    return { value: value && hidesNodeMeta ? { ...value, meta: null } : value, topics }
   }
 
   virtualAddress(service: string, peer: string): Found<string | undefined> {
@@ -144,6 +151,17 @@ export class CatalogNames implements Names {
 
   of(partition: string): Names {
     return this.#options.foreign?.of(partition) ?? noNames
+  }
+
+  #peerNode(node: string, peer: string): Found<Node | undefined> {
+    const { tables, whole } = this.#options
+    const mayRead = [...tables.importedPeers()].includes(peer)
+    return { value: mayRead ? whole.peerNode(peer, node) : undefined, topics: undefined }
+  }
+
+  #shown(instances: NamedInstance[]): NamedInstance[] {
+    if (!this.#options.hidesNodeMeta) return instances
+    return instances.map(({ instance: { node, service }, ...rest }) => ({ ...rest, instance: { node: { ...node, meta: null }, service } }))
   }
 }
 

@@ -7,12 +7,14 @@ import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 import { unrestricted, type Resolved, type Resolver } from '../../identity/acl/resolver.ts'
 import { mayReadInstance, missingFor, needsOfInstance, type Viewer } from '../../state/catalog/tables/visible-tables.ts'
 
-const unknownToken = { authorizer: denyAllAuthorizer, accessorId: '' }
+type Token = Pick<Resolved, 'authorizer' | 'accessorId' | 'hidesNodeMeta'>
+
+const unknownToken: Token = { authorizer: denyAllAuthorizer, accessorId: '' }
 
 export class DnsViewer implements Viewer {
   readonly #resolver: Resolver
   readonly #mode: AclMode
-  readonly #token: Pick<Resolved, 'authorizer' | 'accessorId'>
+  readonly #token: Token
 
   constructor(resolver: Resolver, secretId: string) {
     this.#resolver = resolver
@@ -36,6 +38,10 @@ export class DnsViewer implements Viewer {
     return this.#token.authorizer
   }
 
+  get hidesNodeMeta(): boolean {
+    return this.#token.hidesNodeMeta === true
+  }
+
   get overlooks(): boolean {
     return this.#mode === 'report'
   }
@@ -56,7 +62,7 @@ export class DnsViewer implements Viewer {
     }
   }
 
-  #resolve(secretId: string): Pick<Resolved, 'authorizer' | 'accessorId'> {
+  #resolve(secretId: string): Token {
     if (this.#mode === 'off') return unrestricted
     const resolved = this.#resolver.resolve(secretId)
     return resolved instanceof MeshError ? unknownToken : resolved

@@ -8,7 +8,7 @@ import { allowsImported } from '../../../mesh/acl/authorizer.ts'
 import { unknownFreshness } from '../../../mesh/peering/freshness.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import type { InstanceKind, NamedInstance } from '../../../wire/dns/remote-names.ts'
-import { unrestricted, type Resolver } from '../../identity/acl/resolver.ts'
+import { changedResolver, unrestricted, type Resolver } from '../../identity/acl/resolver.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { foreignTopic, partitionsTopic } from '../../state/catalog/tables/topics.ts'
 import { namesFor, readInstances, usableOf, withoutNode, type CatalogNames, type DnsPartition } from './catalog-names.ts'
@@ -129,18 +129,11 @@ const anyToken = [...unrestricted.topics, 'acl-token', foreignTopic(defaultParti
  * In the ACL mode `report`, denials are still recorded, since those lookups would fail once ACLs are enforced.
  */
 function withoutDenials(resolver: Resolver): Resolver {
-  return {
-    get mode() {
-      return resolver.mode
-    },
-    get deniesByDefault() {
-      return resolver.deniesByDefault
-    },
-    resolve: secretId => resolver.resolve(secretId),
+  return changedResolver(resolver, {
     noteDenied(asking, permissions, isDenied) {
       if (!isDenied) resolver.noteDenied(asking, permissions, isDenied)
     },
-  }
+  })
 }
 
 const wholeCatalogs = new WeakMap<Tables, WholeCatalog>()

@@ -16,6 +16,8 @@ import { lacking, read, seesAll, WatchedNames, write, type WrittenAnswer } from 
 import { WholeCatalog } from './whole-catalog.ts'
 
 export type NameServiceOptions = Pick<DnsServerOptions, 'tables' | 'resolver' | 'query' | 'datacenter' | 'freshness' | 'partitionOf'> & {
+  /** Replaces `resolver` for the agents that use loopback DNS. */
+  loopbackResolver?: DnsServerOptions['resolver']
   clock: Clock
 }
 
@@ -26,9 +28,13 @@ const idleMs = 30_000
 /** Size limit of one response with changes. The remaining changes follow in the next response. */
 const answerBytes = 1024 * 1024
 
+const loopback = Symbol('loopback DNS')
+type AccessKey = string | typeof loopback
+
 /** The names that one agent asked for. */
 interface Session {
   id: string
+  accessKey: AccessKey
   access: Access
   /** The watched names, each with the version that the agent has. */
   names: Map<string, string>
@@ -43,9 +49,10 @@ interface Session {
 
 export class NameService {
   readonly #options: NameServiceOptions & { whole: WholeCatalog }
-  readonly #watched: WatchedNames<Session>
-  /** One `Access` per token, shared by the sessions that use it. */
-  readonly #access = new Map<string, Access>()
+  /** The unfiltered answers, which all agents share that may see the whole of them. */
+  readonly #watched: Record<'withNodeMeta' | 'withoutNodeMeta', WatchedNames<Session>>
+  /** One `Access` per token, and one for loopback DNS. Each is shared by the sessions that use it. */
+  readonly #access = new Map<AccessKey, Access>()
   /** Sessions by node id. */
   readonly #sessions = new Map<string, Session>()
   #told = 0
@@ -53,14 +60,17 @@ export class NameService {
   constructor(options: NameServiceOptions) {
     const { tables, clock } = options
     this.#options = { ...options, whole: new WholeCatalog(tables, () => clock.monotonicMs()) }
-    const names = namesFor(undefined, { ...this.#options, onlyPassing: false })
-    this.#watched = new WatchedNames({ tables, names, onChange: (key, sessions) => note(sessions, [key]) })
+    const watched = (hidesNodeMeta: boolean) => {
+      const names = namesFor(undefined, { ...this.#options, onlyPassing: false, hidesNodeMeta })
+      return new WatchedNames<Session>({ tables, names, onChange: (key, sessions) => note(sessions, [key]) })
+    }
+    this.#watched = { withNodeMeta: watched(false), withoutNodeMeta: watched(true) }
   }
 
   /** Answers `nodeApi.dns`. `signal` is aborted when the agent cancels the call. */
   async answer(body: Buffer, from: { id: string }, signal: AbortSignal): Promise<Buffer> {
     const call = parseCall(body)
-    if (call.begin) this.#begin(call.session, call.begin.token, from.id)
+    if (call.begin) this.#begin(call.session, call.begin, from.id)
     const session = this.#sessions.get(from.id)
     if (session?.id !== call.session) return reply(false, [])
     this.#expect(from.id, session)
@@ -85,11 +95,21 @@ export class NameService {
     for (const [node, session] of this.#sessions) this.#end(node, session)
   }
 
-  #begin(id: string, token: string, node: string): void {
+  #begin(id: string, { token, usesLoopbackDns }: NonNullable<NamesCall['begin']>, node: string): void {
     this.#end(node, this.#sessions.get(node))
-    const access = this.#access.get(token) ?? new Access(this.#options, token)
-    this.#access.set(token, access)
-    const session: Session = { id, access, names: new Map(), changed: new Set(), toldMs: -Infinity, wake: undefined, idle: undefined }
+    const accessKey = usesLoopbackDns && token === '' ? loopback : token
+    const resolver = (accessKey === loopback && this.#options.loopbackResolver) || this.#options.resolver
+    const access = this.#access.getOrInsertComputed(accessKey, () => new Access({ ...this.#options, resolver }, token))
+    const session: Session = {
+      id,
+      accessKey,
+      access,
+      names: new Map(),
+      changed: new Set(),
+      toldMs: -Infinity,
+      wake: undefined,
+      idle: undefined,
+    }
     access.sessions.add(session)
     this.#sessions.set(node, session)
   }
@@ -110,11 +130,11 @@ export class NameService {
     access.sessions.delete(session)
     if (access.sessions.size > 0) return
     access.close()
-    this.#access.delete(access.token)
+    this.#access.delete(session.accessKey)
   }
 
   #unwatch(key: string, session: Session): void {
-    this.#watched.unwatch(key, session)
+    for (const watched of Object.values(this.#watched)) watched.unwatch(key, session)
     session.access.foreign.watched.unwatch(key, session)
   }
 
@@ -141,7 +161,8 @@ export class NameService {
     if (subject.partition !== undefined) {
       return isVolatile ? write(read(access.foreign.names, subject).value) : access.foreign.watched.watch(key, subject, session)
     }
-    const whole = isVolatile ? undefined : this.#watched.watch(key, subject, session)
+    const watched = this.#watched[access.hidesNodeMeta ? 'withoutNodeMeta' : 'withNodeMeta']
+    const whole = isVolatile ? undefined : watched.watch(key, subject, session)
     return whole && seesAll(this.#options.tables, access.tables, subject) ? whole : write(read(access.names, subject).value)
   }
 
@@ -207,6 +228,11 @@ class Access {
       () => topicsOfToken(options.resolver, token),
       () => this.#check(),
     )
+  }
+
+  get hidesNodeMeta(): boolean {
+    this.#check()
+    return this.#viewer.hidesNodeMeta
   }
 
   get tables(): ReadTables {

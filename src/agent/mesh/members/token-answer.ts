@@ -14,7 +14,7 @@ import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { asJson, parsed } from './call-body.ts'
 import type { NodeCall } from './joined-node.ts'
 
-export type Acl = Pick<AccessControl, 'mode' | 'defaultIntentionPolicy' | 'denials'> & {
+export type Acl = Pick<AccessControl, 'mode' | 'defaultIntentionPolicy' | 'hasLoopbackDns' | 'denials'> & {
   resolver: Pick<AccessControl['resolver'], 'defaultPolicy' | 'rulesOf' | 'learn'>
 }
 
@@ -50,14 +50,16 @@ function noteDenied({ denials }: Pick<Acl, 'denials'>): NodeCall {
   }
 }
 
-function answerNow({ mode, defaultIntentionPolicy, resolver }: Acl, question: TokenQuestion): { answer: TokenAnswer; topics: string[] } {
+function answerNow(acl: Acl, question: TokenQuestion): { answer: TokenAnswer; topics: string[] } {
+  const { mode, defaultIntentionPolicy, hasLoopbackDns, resolver } = acl
   const { defaultPolicy } = resolver
   const topics = new Set([aclModeTopic])
   const tokens = question.tokens.map(({ secret, version }) => {
     const rules = rulesOf(secret, defaultPolicy, resolver, topics)
     return version !== '' && rules.version === version ? null : rules
   })
-  return { answer: { cluster: { mode, defaultPolicy, defaultIntentionPolicy }, tokens }, topics: [...topics] }
+  const cluster = { mode, defaultPolicy, defaultIntentionPolicy, ...(hasLoopbackDns && { hasLoopbackDns }) }
+  return { answer: { cluster, tokens }, topics: [...topics] }
 }
 
 function rulesOf(secret: string, defaultPolicy: string, resolver: Acl['resolver'], topics: Set<string>): TokenRules {

@@ -147,6 +147,8 @@ export const keys = {
   dataFormat: () => 'cluster/format',
   /** -> { choice: SecurityChoice }: how the cluster was protected when its store was empty. No archive has it, and no restore changes it. */
   security: () => 'cluster/security',
+  /** -> {}: the cluster was created with loopback DNS. Archives have it, so that a restored cluster keeps the default that it had. */
+  loopbackDns: () => 'dns/loopback',
   /** -> Member: a node whose agent joined this cluster, by the id in its certificate. */
   member: (id: string) => `member/${part(id)}`,
   /** -> { untilMs }: a removed node, stored for as long as one of its certificates may be valid. */

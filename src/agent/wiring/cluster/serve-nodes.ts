@@ -50,7 +50,7 @@ export interface PartitionNodeOptions extends Pick<NameServiceOptions, 'query' |
   members: MemberTable
   catalog: Catalog
   /** The resolver authorizes any token of the cluster for this partition. */
-  acl: Acl & { resolver: Resolver }
+  acl: Acl & { resolver: Resolver; loopbackResolver: Resolver }
   traffic: Traffic
   snapshots: Pick<Snapshots, 'changeNames'>
   logger: Logger
@@ -171,7 +171,7 @@ function servePartition(
   const { servers, partitionOf, clock } = cluster
   const { store, tables, members, catalog, acl, traffic, query, freshness, logger } = parts
   const { datacenter, reconnectTimeoutMs } = config
-  const { resolver } = acl
+  const { resolver, loopbackResolver } = acl
   const records = new NodeRecords({
     store,
     tables,
@@ -212,7 +212,7 @@ function servePartition(
     [nodeApi.roots]: rootsCall(cluster.ca, records, clock),
     ...accessCalls(acl, tables, clock),
     [nodeApi.dns]: (body, from, signal) => {
-      names ??= new NameService({ tables, resolver, query, freshness, partitionOf, datacenter, clock })
+      names ??= new NameService({ tables, resolver, loopbackResolver, query, freshness, partitionOf, datacenter, clock })
       return names.answer(body, from, signal)
     },
   }

@@ -40,14 +40,18 @@ export async function openClusterSecurity(given: AgentConfig, store: Store, logg
 }
 
 /** Stores the choice if the cluster has no CA yet. Of several servers that start together, the first one decides. */
-async function storeIfNew(store: Store, choice: SecurityChoice, { acl }: AgentConfig): Promise<void> {
+async function storeIfNew(store: Store, choice: SecurityChoice, { acl, hasAclBlock }: AgentConfig): Promise<void> {
   const absent = [keys.security(), keys.caConfiguration(), keys.aclMode()]
   // An existing cluster must start without a write, because its disk may be full.
   for (const key of absent) if (await store.get(key)) return
   const mode = putRecord(keys.aclMode(), { mode: 'enforce', defaultPolicy: acl.defaultPolicy ?? 'deny' })
   await store.txn({
     compare: absent.map(key => ({ key, modRevision: 0 })),
-    ops: [putRecord(keys.security(), { choice }), ...(choice === 'acl' ? [mode] : [])],
+    ops: [
+      putRecord(keys.security(), { choice }),
+      ...(choice === 'acl' ? [mode] : []),
+      ...(choice === 'secure' && !hasAclBlock ? [putRecord(keys.loopbackDns(), {})] : []),
+    ],
   })
 }
 

@@ -3,6 +3,7 @@ import type { Clock } from '../../../lib/clock.ts'
 import type { Closing } from '../../../lib/closing.ts'
 import type { Logger } from '../../../lib/log.ts'
 import type { AclTables } from '../../identity/acl/acl-tables.ts'
+import { grantsLoopbackDns } from '../../config/loopback-dns.ts'
 import { PartitionAccess } from '../../identity/acl/partition-access.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { AgentConfig } from '../../config/load.ts'
@@ -56,8 +57,8 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const { catalog } = writers
 
   const forAcl = { store, leaderStore, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }
-  const settings = { settings: ofCluster.settings, defaultIntentionPolicy, datacenter, node: config.nodeName }
-  const acl = new PartitionAccess({ ...forAcl, ...settings, clock, logger }, ofCluster.agentTokens)
+  const settings = { settings: ofCluster.settings, defaultIntentionPolicy, grantsLoopbackDns: grantsLoopbackDns(config) }
+  const acl = new PartitionAccess({ ...forAcl, ...settings, datacenter, node: config.nodeName, clock, logger }, ofCluster.agentTokens)
   void closing.keep(acl.tokens).start()
   closing.keep(acl.logins)
   const peerings: Peerings = cluster.parts.peerings.ofPartition({ store: servers.isAlone ? leaderStore : store, tables, logger })

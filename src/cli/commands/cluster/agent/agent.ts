@@ -136,6 +136,7 @@ export function registerAgent(program: Command, context: CliContext): void {
       if (agent.isNewCluster && data !== undefined)
         rows.push(['Cluster', 'NEW: found no data there, and created a new CA and an empty catalog'])
       say(context, ['==> isthmus agent is running', ...rows.map(([name, value]) => `${name.padStart(14)}: ${value}`)].join('\n'))
+      void agent.dnsProblem().then(problem => problem && say(context, `Warning: ${problem}`))
       const manager = new ServiceManager(process.env, { logger })
       const status = `agent ${config.nodeName} of ${config.datacenter} is ready`
       void manager.ready(status)

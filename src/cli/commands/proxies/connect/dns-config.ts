@@ -17,6 +17,7 @@ import { captureAddress, capturePorts } from '../../../../mesh/plan/transparent.
 import { parseHostPort } from '../../../address.ts'
 import { agentCommand, say } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
+import { printNotes } from '../../../known-names.ts'
 
 /** The supported resolvers, keyed by the name of their systemd unit. */
 const resolvers = {
@@ -51,6 +52,7 @@ export function registerDnsConfig(connect: Command, context: CliContext): void {
     const conflict = name === 'systemd-resolved' ? conflictInResolved(file, text) : undefined
     if (conflict && install) throw new UserError(conflict)
     if (conflict) context.stderr.write(`Warning: ${conflict}\n`)
+    printNotes(context, [`every client of ${name}, also on another host, can look up the same mesh names as this host`])
     if (!install) return void context.stdout.write(`# ${file}\n${text}`)
     try {
       mkdirSync(dirname(file), { recursive: true })

@@ -161,13 +161,9 @@ async function maintenance(call: LocalCall): Promise<RawReply> {
 }
 
 async function problems({ agent }: LocalCall) {
-  const { config, resolver, acl } = agent
   // The webhooks of a server are among the cluster's problems.
-  const ofHooks = config.isServer ? [] : hookProblems(agent.notifier.failures)
-  if (config.ports.dns === undefined || resolver.mode !== 'enforce') return json(ofHooks)
-  const secret = agent.dnsToken()
-  await resolver.learn?.(secret)
-  const problem = dnsProblem(resolver.resolve(secret), secret === '', acl.settings)
+  const ofHooks = agent.config.isServer ? [] : hookProblems(agent.notifier.failures)
+  const problem = await dnsProblem(agent)
   return json(problem ? [problem, ...ofHooks] : ofHooks)
 }
 

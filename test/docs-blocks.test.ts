@@ -1,6 +1,6 @@
 // Every block of commands in README.md and docs/ runs here as a reader would paste it. A page is one shell in a directory of its own:
 // - `sh` runs. Where no block of the page starts an agent, `isthmus dev` runs beside it.
-// - `text` right after it is what it prints, line by line; `...` stands for anything.
+// - `text` right after it is what it prints, line by line; `...` stands for anything. If the block ends with `&`, the page waits for its first line.
 // - `hcl`, `yaml` or `json` after a line such as `# web.hcl` or `// web.json` is that file; `ts` is a program, and runs.
 // - `<!-- on HOST -->` above a block runs it on that host of one of the `networks` below. Hosts are network namespaces.
 // - The blocks of all pages on `vendor` and `customer` share one run of the first tutorial, before its last section.
@@ -27,6 +27,8 @@ interface Block {
   /** Of the comment above it. */
   host?: string
   reason?: string
+  /** True for the output of a command that runs in the background. */
+  isAwaited: boolean
 }
 
 /** Pages may be named, to try only these. */
@@ -86,7 +88,8 @@ function blocksOf(page: string, markdown = readFileSync(page, 'utf8')): Block[] 
     else if (fence) {
       const host = /^<!-- on (\S+) -->$/.exec(above)?.[1] ?? (fence[2] === 'text' ? blocks.at(-1)?.host : undefined)
       const reason = /^<!-- not run: (.+) -->$/.exec(above)?.[1]
-      const block = { page, language: fence[2]!, line: i + 1, text: '', ...(host && { host }), ...(reason && { reason }) }
+      const isAwaited = fence[2] === 'text' && blocks.at(-1)?.text.endsWith('&\n') === true
+      const block = { page, language: fence[2]!, line: i + 1, text: '', isAwaited, ...(host && { host }), ...(reason && { reason }) }
       open = { block, indent: fence[1]! }
     }
     if (line.trim() !== '') above = line.trim()
@@ -145,9 +148,16 @@ function asCommands({ language, text, line }: Block): string {
   return `cat > ${name[1]} <<'END'\n${language === 'json' ? text.slice(name[0].length) : text}END\n`
 }
 
+/** Waits for the output of a background job, as a reader does. Its later output stays out of that of other blocks. */
+function awaited(commands: string, output: Block | undefined): string {
+  if (!output?.isAwaited) return commands
+  const [log, line] = [`job-${output.line}.log`, output.text.split(/\.\.\.|\n/)[0]]
+  return `{\n${commands}} > ${log} 2>&1\nuntil grep -qF '${line}' ${log}; do sleep 0.2; done\ncat ${log}\n`
+}
+
 /** Runs the blocks one after another in one shell, ends with all that they started, and compares what they printed. */
 async function shell(t: Test, page: string, blocks: Block[], home: string, env: NodeJS.ProcessEnv, hostsSetUp = ''): Promise<void> {
-  const script = blocks.map(block => `echo "@@ ${placeOf(block)}"\n${asCommands(block)}`).join('')
+  const script = blocks.map((block, i) => `echo "@@ ${placeOf(block)}"\n${awaited(asCommands(block), blocks[i + 1])}`).join('')
   writeFileSync(join(home, 'page.sh'), asScript(`set -o pipefail\n${hostsSetUp}${script}\necho '@@ end'\n`))
   const command = `exec ${hostsSetUp && 'unshare --net --uts'} ${shellCommand(page, 'page.sh')}`
   const log = openSync(join(home, 'page.log'), 'w')

@@ -20,5 +20,6 @@ export async function buildTap(root) {
   })
   mkdirSync(join(modules, 'tap'), { recursive: true })
   writeFileSync(join(modules, 'tap', 'package.json'), JSON.stringify({ name: 'tap', exports: './index.mjs' }))
-  writeFileSync(join(modules, 'tap', 'index.mjs'), allOf('../@tapjs/bundle/index.mjs'))
+  // The programs that a test starts must load as they do for users, without the test's compile cache (runner/test-job.js).
+  writeFileSync(join(modules, 'tap', 'index.mjs'), `${allOf('../@tapjs/bundle/index.mjs')}delete process.env.NODE_COMPILE_CACHE\n`)
 }

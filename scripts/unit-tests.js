@@ -7,7 +7,7 @@ import { pathToFileURL } from 'node:url'
 
 const root = dirname(import.meta.dirname)
 // Node then strips and compiles only the files that have changed.
-enableCompileCache(join(root, 'dist', '.compile-cache'))
+enableCompileCache(join(root, '.tap', 'compile-cache'))
 
 const slow = readFileSync(join(root, 'test', 'slow.txt'), 'utf8').split('\n')
 /** Excluded: slow tests, tests with an agent or a proxy, which take long to start and stop, and property and cost tests. */

@@ -84,6 +84,8 @@ export function testJob(name, { deep = false, timed = false, sourceMaps = false,
   // tap would remove a `testdir` before the teardowns have stopped what writes to it, and skips them if that fails.
   const env = { ...process.env, TAP_TIMEOUT: String(timeoutS), TAP_SAVE_FIXTURE: '1' }
   for (const each of chosen) Object.assign(env, variants[each])
+  // Node compiles tap and the shared modules once for all files. Cached code would make coverage less precise.
+  if (!env.NODE_V8_COVERAGE) env.NODE_COMPILE_CACHE = join(root, '.tap', 'compile-cache')
   if (deep) env.ISTHMUS_DEEP = '1'
   if (timed) env.ISTHMUS_TIMED = '1'
   const isOffline = !usesRegistry(file)

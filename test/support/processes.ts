@@ -113,6 +113,9 @@ async function serves(what: string, running: Running, probe: () => Promise<boole
   if (hasEnded()) throw new Error(`${what} ended: ${running.log().slice(-2000)}`)
 }
 
+/** These commands may start programs, or run until a signal. */
+const needsProcess = new Set(['agent', 'connect', 'dev', 'down', 'gateway', 'load', 'lock', 'run', 'sidecar', 'tap', 'up', 'watch'])
+
 /** Number of sidecar ports of each agent. */
 export const sidecarPorts = 40
 
@@ -128,6 +131,7 @@ export class ClusterProcess {
   readonly #successors = new Set<number>()
   readonly #configPath: string
   readonly #program: string
+  #runsCommandsInProcess = false
 
   private constructor(datacenter: string, directory: string, ports: ClusterProcess['ports'], program: string) {
     this.#program = program
@@ -190,12 +194,20 @@ export class ClusterProcess {
     return answer
   }
 
+  /** Makes `cli` run this build's commands in the test's process, except those of `needsProcess`. That saves a start of Node for each. */
+  runCommandsInProcess(): void {
+    this.#runsCommandsInProcess = true
+  }
+
   /** Runs a CLI command for this cluster. */
   async cli(...args: string[]): Promise<{ code: number; stdout: string; stderr: string }> {
-    const child = spawn(process.execPath, [this.#program, ...args], {
-      env: { ...process.env, ISTHMUS_HTTP_ADDR: `127.0.0.1:${this.ports.http}` },
-      stdio: ['ignore', 'pipe', 'pipe'],
-    })
+    const env = { ...process.env, ISTHMUS_HTTP_ADDR: `127.0.0.1:${this.ports.http}` }
+    if (this.#runsCommandsInProcess && !needsProcess.has(args[0]!)) {
+      // Other tests need not load the commands.
+      const { isthmus } = await import('../cli/harness.ts')
+      return within(`isthmus ${args.join(' ')} ends`, isthmus(args, { env }), startMs)
+    }
+    const child = spawn(process.execPath, [this.#program, ...args], { env, stdio: ['ignore', 'pipe', 'pipe'] })
     const out: Buffer[] = []
     const err: Buffer[] = []
     child.stdout.on('data', (chunk: Buffer) => out.push(chunk))

@@ -168,6 +168,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.#source = options.sockets
     this.#outlets = new MetricsOutlets({ read: () => this.status.metrics(), sockets: this.sockets, logger: this.logger })
     this.metrics.gauges.unboundOutlet = () => this.#outlets.unboundAddress ?? this.#source?.unboundOutlet?.()
+    this.metrics.gauges.freeOutletPort = () => this.#outlets.freePort ?? this.#source?.freeOutletPort?.()
     this.#isShared = shared !== undefined
     this.#admin = options.admin
     this.#report = options.report

@@ -25,7 +25,7 @@ async function startScene(t: Test) {
   await once(app, 'listening')
   const [upstream, admin, metrics, gateway] = (await freePorts(4)) as [number, number, number, number]
   const log = join(cluster.directory, 'access.log')
-  const Config = { protocol: 'http', envoy_prometheus_bind_addr: `127.0.0.1:${metrics}` }
+  const Config = { protocol: 'http', envoy_prometheus_bind_addr: '127.0.0.1:0' }
   await cluster.api('PUT', '/v1/config', {
     Kind: 'proxy-defaults',
     Name: 'global',
@@ -34,12 +34,17 @@ async function startScene(t: Test) {
   })
   const register = (service: object) => cluster.api('PUT', '/v1/agent/service/register', service)
   const Port = (app.address() as AddressInfo).port
-  await register({ Name: 'api', Port, Connect: { SidecarService: { Proxy: { Config: { envoy_prometheus_bind_addr: '' } } } } })
+  await register({ Name: 'api', Port, Connect: { SidecarService: {} } })
   await register({
     Name: 'web',
     Port: 9,
     Connect: {
-      SidecarService: { Proxy: { Upstreams: [{ DestinationName: 'api', LocalBindPort: upstream }] } },
+      SidecarService: {
+        Proxy: {
+          Config: { envoy_prometheus_bind_addr: `127.0.0.1:${metrics}` },
+          Upstreams: [{ DestinationName: 'api', LocalBindPort: upstream }],
+        },
+      },
     },
   })
   await cluster.proxy('api', 'sidecar', '--for', 'api')
@@ -108,6 +113,11 @@ t.test('it registers gateways, and says what is missing', { skip }, async t => {
       Config: { envoy_gateway_no_default_bind: true, envoy_gateway_bind_addresses: { inner: { address: '0.0.0.0', port: outside } } },
     },
   })
+  t.match(
+    (await cluster.cli('connect', 'envoy', '-sidecar-for', 'api', '-bootstrap')).stdout,
+    /^(?![^]*envoy_prometheus_bind_addr)\{/,
+    'port 0 opens no port',
+  )
   const failure = async (...flags: string[]) => (await cluster.cli('connect', 'envoy', ...flags)).stderr
   t.match(await failure('-gateway=api'), /no api gateway; add --register/)
   t.match(await failure('-gateway=mesh', '-expose-servers'), /WAN federation/)

@@ -1,7 +1,7 @@
 /** Generates Envoy's bootstrap file: the agent's address, and the `envoy_*` settings of the proxy's Config that xDS cannot deliver. */
 import { splitHostPort } from '../../lib/net/address.ts'
 import { MeshError, messageOf } from '../../lib/errors.ts'
-import { metricsSettings, sinkAddress } from '../config/metrics-settings.ts'
+import { freeHostOf, metricsSettings, sinkAddress } from '../config/metrics-settings.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import { appCluster } from './clusters.ts'
 import { routerFilter } from './filters.ts'
@@ -96,7 +96,8 @@ function outletsOf({ config, prometheus: { path, backendPort, tls } }: Bootstrap
     envoy_ready_bind_addr: { match: { path: '/ready' }, route: toAdmin('/ready') },
   }
   return Object.entries(outlets).flatMap(([name, route]) => {
-    if (!config[name]) return []
+    // No server could learn a free port of an Envoy. The agent reports that as a problem.
+    if (!config[name] || (name === 'envoy_prometheus_bind_addr' && freeHostOf(config[name]) !== undefined)) return []
     const at = typeof config[name] === 'string' ? splitHostPort(config[name]) : undefined
     if (at === undefined) throw new MeshError('invalid', `${name} is not an address: write ADDRESS:PORT`)
     const manager = extension(

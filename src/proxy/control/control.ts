@@ -16,6 +16,7 @@ import { internalApi } from '../../wire/proxies/internal-api.ts'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
 import { InternalClient } from '../../api-client/internal-client.ts'
+import { MetricsPortReporter } from './metrics-port-reporter.ts'
 import { QueryAnswers } from './query-answers.ts'
 import { Subscriptions } from './subscriptions.ts'
 import { DefaultCalls } from './default-calls.ts'
@@ -113,6 +114,7 @@ export class Control {
     const onSnapshot = (resources: ReadonlyMap<string, Resource>, revision: number) => this.#apply(resources, revision, true)
     const traffic = new TrafficReporter({ ...options, state: this, signal: this.#abort.signal })
     const answers = new QueryAnswers({ ...options, agent, signal: this.#abort.signal })
+    const metricsPort = new MetricsPortReporter({ agent, proxyId, logger, signal: this.#abort.signal })
     this.#rules = new AccessRules({
       agent,
       logger,
@@ -149,6 +151,8 @@ export class Control {
         options.onAsks?.(asks)
         traffic.onSync(asks?.['traffic'], this.#cache?.problem ?? asks?.['staleCache'])
         answers.onSync(asks?.['queries'])
+        // A draining process must not replace the port of the process that was started after it.
+        if (!options.isEnding?.()) metricsPort.onSync(metrics.gauges.freeOutletPort())
       },
       onServersReturned: () => this.#leaf.serversReturned(),
       onUnknown: () => {

@@ -47,6 +47,7 @@ export class SocketScopes {
       ...(source.siblings && { siblings }),
       ...(source.outlets && { outlets: settings => void (current() === scope && source.outlets!(settings, proxyId)) }),
       unboundOutlet: () => source.unboundOutlet?.(proxyId),
+      freeOutletPort: () => source.freeOutletPort?.(proxyId),
       claim: name => source.claim(scopedName(proxyId, name)),
       bound: (name, server) => source.bound?.(scopedName(proxyId, name), server),
       failed: name => source.failed?.(scopedName(proxyId, name)),

@@ -48,6 +48,8 @@ export interface SocketSource {
   outlets?(settings: OutletSettings | undefined, scope?: string): void
   /** Returns the address for Prometheus while that other process cannot bind it. */
   unboundOutlet?(scope?: string): string | undefined
+  /** Returns the free port which that other process has taken for Prometheus. */
+  freeOutletPort?(scope?: string): number | undefined
   /** The channel to the other workers. Set only in a worker. */
   readonly siblings?: Siblings
   /** Passes connections to the first worker. Set only in a worker. */

@@ -3,6 +3,7 @@
  * supervisor runs these exporters. A failing exporter never keeps the proxy from serving.
  */
 import { type Server } from 'node:http'
+import type { AddressInfo } from 'node:net'
 import { hostPort } from '../../lib/net/address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -20,7 +21,7 @@ export interface MetricsOutletsOptions {
   sockets: ListeningSockets
   /** The name under which the listening socket is registered. Default: `metricsSocket`. */
   socketName?: string
-  /** Called when `unboundAddress` has changed. */
+  /** Called when `unboundAddress` or `freePort` has changed. */
   onChange?: () => void
   logger: Logger
 }
@@ -45,12 +46,17 @@ export class MetricsOutlets {
     return this.#port?.unboundAddress
   }
 
+  /** The port that was taken for port 0, while it is open. */
+  get freePort(): number | undefined {
+    return this.#port?.freePort
+  }
+
   apply(settings: OutletSettings): void {
     const before = this.#settings
     if (this.#closed || isSameJson(before, settings)) return
     this.#settings = settings
-    const scrape = settings.metrics?.scrape
-    if (!isSameJson(before?.metrics?.scrape, scrape)) {
+    const scrape = scrapeAddress(settings.metrics)
+    if (!isSameJson(scrapeAddress(before?.metrics), scrape)) {
       void this.#port?.close()
       this.#port = scrape && new ScrapePort(scrape, () => this.#scrape(), this.#options)
     }
@@ -96,8 +102,13 @@ export class MetricsOutlets {
 
 type Address = NonNullable<MetricsSettings['scrape']>
 
+function scrapeAddress(metrics: MetricsSettings | undefined): Address | undefined {
+  return metrics?.freeScrapeHost === undefined ? metrics?.scrape : { host: metrics.freeScrapeHost, port: 0 }
+}
+
 class ScrapePort {
   unboundAddress: string | undefined
+  freePort: number | undefined
   readonly #text: () => Promise<string>
   readonly #options: MetricsOutletsOptions
   #server: Server | undefined
@@ -114,15 +125,16 @@ class ScrapePort {
   async close(): Promise<void> {
     this.#closed = true
     clearTimeout(this.#retry)
-    this.#setUnbound(undefined)
+    this.#setState(undefined, undefined)
     if (!this.#server) return
     this.#options.sockets.release(this.#server)
     await (this.#closing ??= closeAfterRequests(this.#server))
   }
 
-  #setUnbound(address: string | undefined): void {
-    if (address === this.unboundAddress) return
-    this.unboundAddress = address
+  #setState(unboundAddress: string | undefined, freePort: number | undefined): void {
+    if (unboundAddress === this.unboundAddress && freePort === this.freePort) return
+    this.unboundAddress = unboundAddress
+    this.freePort = freePort
     this.#options.onChange?.()
   }
 
@@ -132,15 +144,16 @@ class ScrapePort {
     if (sockets.stopped) return
     try {
       this.#server = await sockets.listen(socketName, { address: at.host, port: at.port }, () => scrapeServer(this.#text))
-      this.#setUnbound(undefined)
+      const { port } = this.#server.address() as AddressInfo
+      this.#setState(undefined, at.port === 0 ? port : undefined)
       this.#server.on('error', error => logger.warn({ address, error: error.message }, 'accepting a connection failed'))
       if (this.#closed) await this.close()
-      else logger.info({ address }, 'serving metrics for Prometheus')
+      else logger.info({ address: hostPort(at.host, port) }, 'serving metrics for Prometheus')
     } catch (error) {
       if (this.#closed) return
-      this.#setUnbound(address)
-      const next = 'give each proxy of this host an address of its own in its Config; retrying'
-      if (!this.#retry) logger.warn({ address, error: messageOf(error) }, `cannot listen on envoy_prometheus_bind_addr: ${next}`)
+      this.#setState(address, undefined)
+      const next = at.port === 0 ? 'set an address of this host' : 'set its port to 0, so that each proxy takes a free one'
+      if (!this.#retry) logger.warn({ address, error: messageOf(error) }, `cannot listen on envoy_prometheus_bind_addr: ${next}; retrying`)
       this.#retry = setTimeout(() => void this.#listen(at), retryMs).unref()
     }
   }

@@ -136,6 +136,8 @@ export class ProxyMetrics {
     /** Names of the upstreams whose port cannot be bound. */
     unbound: (): readonly string[] => [],
     unboundOutlet: (): string | undefined => undefined,
+    /** The port that was taken for port 0 in `envoy_prometheus_bind_addr`. */
+    freeOutletPort: (): number | undefined => undefined,
     isBinding: (): boolean => false,
     /** The faults of the names of `up --dns`; undefined unless this sidecar has checked them. */
     namesFaults: (): NamesFault[] | undefined => undefined,

@@ -5,7 +5,7 @@ import type { TapReport } from '../../mesh/telemetry/tap.ts'
 import type { WhyReport } from '../../mesh/explain/why-report.ts'
 import type { TrafficSummary } from '../../mesh/diagnostics/traffic-summary.ts'
 import type { NameChange } from '../snapshots/name-subscriptions.ts'
-import type { SignRequest, SignResponse, DefaultCall, FoundWay } from '../proxies/internal-api.ts'
+import type { SignRequest, SignResponse, DefaultCall, FoundWay, MetricsPortReport } from '../proxies/internal-api.ts'
 import type { KeyRequest, KeyResponse } from '../proxies/edge-keys.ts'
 import type { ProxyNodeReport } from '../proxies/proxy-node-report.ts'
 import type { AccessRulesRequest, AccessRulesResponse } from '../proxies/access-rules.ts'
@@ -20,6 +20,7 @@ export interface ProxyApi {
   'PUT /v1/internal/isthmus/sign/:proxy': { request: typeof SignRequest; response: Wire<typeof SignResponse> }
   'PUT /v1/internal/isthmus/serving/:proxy': { response: EmptyJson }
   'PUT /v1/internal/isthmus/stopping/:proxy': { response: EmptyJson }
+  'PUT /v1/internal/isthmus/metrics-port/:proxy': { request: z.input<typeof MetricsPortReport>; response: EmptyJson }
   'PUT /v1/internal/isthmus/edge-key/:proxy': { request: typeof KeyRequest; response: Wire<typeof KeyResponse> }
   'PUT /v1/internal/isthmus/proxy-node/:node': { request: typeof ProxyNodeReport; response: EmptyJson }
   'PUT /v1/internal/isthmus/confirm/:ask/:process/:proxy': { response: EmptyJson }

@@ -55,6 +55,8 @@ export const internalApi = {
   defaultCall: (proxyId: string) => `/v1/internal/isthmus/default-call/${encodeURIComponent(proxyId)}`,
   /** PUT FoundWay -> {}. A gateway reports whether it reaches a peer directly or over reverse sessions. */
   way: (proxyId: string) => `/v1/internal/isthmus/way/${encodeURIComponent(proxyId)}`,
+  /** PUT MetricsPortReport -> {}. The proxy has taken a free port for its metrics. */
+  metricsPort: (proxyId: string) => `/v1/internal/isthmus/metrics-port/${encodeURIComponent(proxyId)}`,
   /** PUT TapReport (mesh/telemetry/tap.ts) -> {}. 404 once the tap is closed. */
   tap: (proxyId: string) => `/v1/internal/isthmus/tap/${encodeURIComponent(proxyId)}`,
   /** PUT ProxyNodeReport (proxy-node-report.ts) -> {}. 409 if another proxy or an agent has the node. */
@@ -93,6 +95,8 @@ export const DefaultCall = z.object({
 })
 
 export const FoundWay = z.object({ peer: z.string().max(64), way: z.enum(peerWays) })
+
+export const MetricsPortReport = z.object({ port: z.number().int().min(1).max(65_535) })
 
 export const SignRequest = z.object({
   csr: withMeta(z.string().max(16_384), { wire: 'CSR' }),

@@ -30,8 +30,7 @@ async function startScene(t: Test, called: string[], interval?: string) {
   const delays = new Map<string, number>()
   const app = createServer(({ url = '' }, response) => setTimeout(() => response.end(), delays.get(url.slice(1)) ?? 0))
   await new Promise<void>(resolve => app.listen(0, '127.0.0.1', resolve))
-  const ports = await freePorts(2 * called.length + 3)
-  const address = () => `127.0.0.1:${ports.pop()}`
+  const ports = await freePorts(called.length + 1)
   const upstreams = called.map(DestinationName => ({ DestinationName, LocalBindPort: ports.pop()! }))
   const callAll = () => Promise.allSettled(upstreams.map(each => call(each.LocalBindPort, `/${each.DestinationName}`)))
   const load = setInterval(() => void callAll(), 200)
@@ -43,16 +42,19 @@ async function startScene(t: Test, called: string[], interval?: string) {
   })
   const relay = await startRelay(t, east.ports.http)
   await peer({ east, west })
-  const Config = { protocol: 'http', envoy_prometheus_bind_addr: address() }
+  const Config = { protocol: 'http', envoy_prometheus_bind_addr: '127.0.0.1:0' }
   await east.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config })
   const startService = async (Name: string) => {
-    const Proxy = { Config: { envoy_prometheus_bind_addr: address() }, Upstreams: Name === 'web' ? upstreams : [] }
+    const Proxy = { Upstreams: Name === 'web' ? upstreams : [] }
     const { port: Port } = app.address() as AddressInfo
     await east.api('PUT', '/v1/config', { Kind: 'service-intentions', Name, Sources: [{ Name: 'web', Action: 'allow' }] })
     await east.api('PUT', '/v1/agent/service/register', { Name, Port, Connect: { SidecarService: { Proxy } } })
     await east.proxy(Name, 'sidecar', '--for', Name, ...(Name === 'job' ? ['--http-addr', `127.0.0.1:${relay.port}`] : []))
   }
-  const [gateway] = await Promise.all([east.proxy('gateway', 'gateway', '--address', address()), ...['web', ...called].map(startService)])
+  const [gateway] = await Promise.all([
+    east.proxy('gateway', 'gateway', '--address', `127.0.0.1:${ports.pop()}`),
+    ...['web', ...called].map(startService),
+  ])
   return { east, west, gateway, prometheus, delays, relay }
 }
 

@@ -12,6 +12,17 @@ t.test('the Config of a proxy wins over proxy-defaults, and an empty text turns 
   t.equal(metricsSettings({ envoy_prometheus_bind_addr: '' }, defaults), undefined)
 })
 
+t.test('port 0 asks for a free port, also on a host of up, unless the proxy states a port', async t => {
+  const defaults = { envoy_prometheus_bind_addr: '[::1]:0' }
+  const free = { scrape: undefined, freeScrapeHost: '::1' }
+  t.has(metricsSettings(undefined, defaults), free, 'from proxy-defaults')
+  t.has(metricsSettings(undefined, defaults, true), free, 'on a host of up')
+  t.has(metricsSettings({ envoy_prometheus_bind_addr: ':0' }, undefined), { freeScrapeHost: '' }, 'on all addresses')
+  const stated = { scrape: { host: '', port: 9100 }, freeScrapeHost: undefined }
+  t.has(metricsSettings({ envoy_prometheus_bind_addr: ':9100' }, defaults), stated, 'a stated port wins')
+  t.equal(metricsKeys['envoy_prometheus_bind_addr']!(':0'), undefined, 'the value is valid')
+})
+
 t.test('a URL may come from the environment', async t => {
   const env = { HOST_IP: '::1', SINK: 'udp://127.0.0.2:9', SECRET: 'x' }
   t.same(

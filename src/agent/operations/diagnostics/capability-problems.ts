@@ -4,6 +4,7 @@ import { allowedOrigins, registeredUrl } from '../../../mesh/catalog/managed-ser
 import { customLogNote, hasCustomLog } from '../../../mesh/config/envoy-limits.ts'
 import { hostSource, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { importedHosts } from '../../../mesh/authorization/imports.ts'
+import { metricsSettings } from '../../../mesh/config/metrics-settings.ts'
 import { isHttpLike } from '../../../mesh/config/protocol.ts'
 import { consumersIn } from '../../../mesh/routing/exported.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
@@ -58,6 +59,13 @@ const rules: Rule[] = [
     const host = kind === 'connect-proxy' && firstHost(tables)?.host
     return host && `it serves no DNS, so imported hosts such as ${host} are not enforced, and its app resolves them outside the mesh`
   }),
+  envoyLimit(
+    'Give it an envoy_prometheus_bind_addr with a port other than 0 in the Config of its registration, and restart it.',
+    (proxy, tables) => {
+      const metrics = metricsSettings(proxy.proxy.config, tables.configEntry('proxy-defaults', 'global').value?.config)
+      return metrics?.freeScrapeHost !== undefined && 'it cannot take a free port for its metrics, so Prometheus lacks them'
+    },
+  ),
   { affects: lacksHostSource, find: closedSidecar },
   { affects: runsEnvoy, find: unservedApp },
   { affects: runsEnvoy, find: forgedPartner },

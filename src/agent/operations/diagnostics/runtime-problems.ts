@@ -1,4 +1,5 @@
 /** Reports faults that affect calls although every health check passes, and that show in no error rate. */
+import { hostPort, splitHostPort } from '../../../lib/net/address.ts'
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
@@ -103,11 +104,16 @@ function* ofCaches(services: readonly ServiceRows[]): Generator<Found> {
 function* ofMetricsPort({ traffic: { service }, reports = [] }: ServiceRows, { tables }: TrafficScene): Generator<Found> {
   const unbound = reports.filter(each => each.unboundMetrics && !tables.checkOf(each.node, podCheck.checkId))
   if (unbound.length === 0) return
+  const address = unbound[0]!.unboundMetrics!
+  const host = splitHostPort(address)?.host
+  // If the port is already 0, the host lacks the address.
+  const step =
+    host === undefined ? 'an address of that host, or to 0.0.0.0:0' : `${hostPort(host, 0)}, so that each proxy takes a free port`
   yield {
     kind: 'metrics-unserved',
     service,
-    text: `A proxy of ${service} on ${nodesOf(unbound)} cannot listen on ${unbound[0]!.unboundMetrics}, so Prometheus lacks its metrics.`,
-    advice: 'Give each proxy of that host its own envoy_prometheus_bind_addr, in the Config of its registration.',
+    text: `A proxy of ${service} on ${nodesOf(unbound)} cannot listen on ${address}, so Prometheus lacks its metrics.`,
+    advice: `Where its registration or proxy-defaults has envoy_prometheus_bind_addr, set that to ${step}. Prometheus finds the ports at /v1/isthmus/scrape-targets.`,
   }
 }
 

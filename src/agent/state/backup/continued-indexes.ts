@@ -28,6 +28,7 @@ const ofPresent = [
   keys.proxySightings(''),
   keys.importedFreshness(),
   keys.openRestriction(''),
+  keys.metricsPorts(),
   keys.notified(''),
   keys.notifyPending(''),
 ]

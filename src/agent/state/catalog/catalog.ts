@@ -15,6 +15,7 @@ import type { Compare, Op, Store } from '../store/store.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
 import { Imports } from './imports/imports.ts'
 import { meshTarget } from './tables/instances-table.ts'
+import { MetricsPorts } from './metrics-ports.ts'
 import { keys } from './keys.ts'
 import type { Tables } from './tables/tables.ts'
 import { virtualAddressTag, VirtualIps, withVirtualAddress } from './virtual-ips.ts'
@@ -67,6 +68,7 @@ interface Registration {
 const maxChecksAtOnce = 100
 
 export class Catalog {
+  readonly metricsPorts: MetricsPorts
   readonly #store: Store
   readonly #tables: Tables
   readonly #datacenter: string
@@ -78,6 +80,7 @@ export class Catalog {
     this.#store = options.store
     this.#tables = options.tables
     this.#datacenter = options.datacenter
+    this.metricsPorts = new MetricsPorts(options.store, options.tables)
     this.#virtualIps = new VirtualIps(options.tables)
     this.#imports = new Imports({ store: options.store, tables: options.tables, virtualIps: this.#virtualIps })
   }

@@ -157,6 +157,9 @@ export const keys = {
   lostNode: (node: string) => `lost-node/${part(nameKey(node))}`,
   /** -> Holder. */
   holder: (service: string, id: string) => `holder/${part(nameKey(service))}/${id}`,
+  /** -> the free port that a proxy has taken for its metrics (metrics-ports.ts). No table reads it. */
+  metricsPort: (node: string, proxyId: string) => `metrics-port/${part(nameKey(node))}/${part(proxyId)}`,
+  metricsPorts: () => 'metrics-port/',
   /** -> ObservedService: the callers that the sidecars of a service have seen. No table reads it. */
   observed: (service: string) => `observed/${part(nameKey(service))}`,
   /** -> number: increases when a server takes over the cluster from a backup (generation.ts). */

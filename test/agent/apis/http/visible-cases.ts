@@ -381,6 +381,13 @@ export const visibleCases: VisibleCase[] = [
   { method: 'DELETE', route: '/v1/isthmus/drains', body: {}, needs: ['mesh:write'] },
   {
     method: 'PUT',
+    route: '/v1/internal/isthmus/metrics-port/:proxy',
+    path: '/v1/internal/isthmus/metrics-port/app1-sidecar-proxy',
+    body: { port: 40_000 },
+    needs: ['service:write:app'],
+  },
+  {
+    method: 'PUT',
     route: '/v1/internal/isthmus/stopping/:proxy',
     path: '/v1/internal/isthmus/stopping/app1-sidecar-proxy',
     needs: ['service:write:app'],

@@ -36,3 +36,12 @@ t.test('an Envoy is named for an https app, and for a port that refuses web page
   t.match(problems(envoy), 'foreign web pages')
   t.equal(problems(ownCapabilities), '')
 })
+
+t.test('an Envoy is named for a free metrics port, until it has a stated one', async t => {
+  await world.entry({ kind: 'proxy-defaults', name: 'global', config: { envoy_prometheus_bind_addr: ':0' } })
+  await world.meshService('api')
+  t.match(problems(envoy), 'cannot take a free port', 'an Envoy')
+  t.equal(problems(ownCapabilities), '', 'a built-in proxy')
+  await world.meshService('api', { config: { envoy_prometheus_bind_addr: ':9102' } })
+  t.notMatch(problems(envoy), 'cannot take a free port', 'after the advised step')
+})

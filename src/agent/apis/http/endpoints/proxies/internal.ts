@@ -21,6 +21,7 @@ import {
   confirmsHeader,
   DefaultCall,
   FoundWay,
+  MetricsPortReport,
   heldGenerationHeader,
   heldRevisionHeader,
   proxyNode,
@@ -430,6 +431,13 @@ async function foundWay(call: Call) {
   return json({})
 }
 
+async function metricsPort(call: Call) {
+  const { proxyId, node } = proxyOf(call)
+  if (!call.unfiltered.serviceOf(node, proxyId)) throw unknownProxy(call)
+  await call.agent.catalog.metricsPorts.note({ node, proxyId, port: reportOf(call, MetricsPortReport).port })
+  return json({})
+}
+
 async function stopping(call: Call) {
   const { proxyId, node } = proxyOf(call)
   const proxy = call.unfiltered.serviceOf(node, proxyId)
@@ -498,6 +506,17 @@ export const internalRoutes: Route[] = [
     body: 'bytes',
     what: 'a mesh gateway reports whether calls to a peer are direct or use reverse sessions',
     handler: foundWay,
+    takes: [proxyNode],
+    agentLocal: true,
+    relayed: true,
+    directOnly,
+  }),
+  route('PUT', '/v1/internal/isthmus/metrics-port/:proxy', {
+    scope: 'partition',
+    needs: permission('service', 'write', serviceOfProxy),
+    body: 'bytes',
+    what: 'a proxy reports the free port that it has taken for its metrics',
+    handler: metricsPort,
     takes: [proxyNode],
     agentLocal: true,
     relayed: true,

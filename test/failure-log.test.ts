@@ -26,12 +26,13 @@ t.test('failed calls are logged once for each cause, with what to look at', asyn
   const [port, apiSidecar, webSidecar, appPort] = (await freePorts(4)) as [number, number, number, number]
   const lines: Record<string, Line[]> = { api: [], web: [] }
   await put('/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
-  const config = { local_request_timeout_ms: 200 }
-  await put('/v1/agent/service/register', {
-    Name: 'api',
-    Port: appPort,
-    Connect: { SidecarService: { Port: apiSidecar, Checks: [], Proxy: { Config: config } } },
-  })
+  const registerApi = (Config: object) =>
+    put('/v1/agent/service/register', {
+      Name: 'api',
+      Port: appPort,
+      Connect: { SidecarService: { Port: apiSidecar, Checks: [], Proxy: { Config } } },
+    })
+  await registerApi({})
   const proxy = { Upstreams: [{ DestinationName: 'api', LocalBindPort: port }] }
   await put('/v1/agent/service/register', { Name: 'web', Port: 9, Connect: { SidecarService: { Port: webSidecar, Proxy: proxy } } })
   const sidecars = await Promise.all(
@@ -52,6 +53,9 @@ t.test('failed calls are logged once for each cause, with what to look at', asyn
   t.same(said('api'), [[warn, 1, `cannot reach the app at 127.0.0.1:${appPort}: ECONNREFUSED`]])
   t.same(said('web')[0], [info, 1, 'a call to api failed: remote connection failure'])
 
+  // The timeout is set only now, because on a busy machine it could expire before a connection is refused.
+  await registerApi({ local_request_timeout_ms: 200 })
+  await until('the sidecar has the timeout', async () => JSON.stringify(sidecars[0]!.status.plan()).includes('"localRequestTimeoutMs":200'))
   const silent: RequestListener = () => {}
   const app = createServer(silent)
   await new Promise<void>(resolve => app.listen(appPort, '127.0.0.1', resolve))

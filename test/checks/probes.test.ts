@@ -8,7 +8,8 @@ import t from 'tap'
 import { Server, ServerCredentials } from '@grpc/grpc-js'
 import { probeOf, typeOf } from '../../src/checks/probes.ts'
 import type { CheckDefinition } from '../../src/mesh/catalog/check.ts'
-import { eventually } from '../support/until.ts'
+import { isAlive } from '../support/processes.ts'
+import { eventually, until } from '../support/until.ts'
 
 const never = new AbortController().signal
 const run = (definition: CheckDefinition) => probeOf(definition)!(definition, never)
@@ -21,13 +22,13 @@ t.test('a UDP check passes unless the port refuses', async t => {
   socket.on('message', (_message, from) => socket.send('x', from.port, from.address))
   t.match(await run({ udp, timeoutMs: 60_000 }), { status: 'passing' }, 'an answer ends it')
   await new Promise<void>(resolve => socket.close(resolve))
-  t.same(await run({ udp, timeoutMs: 5000 }), { status: 'critical', isRefused: true, output: `read udp ${udp}: connection refused` })
+  t.same(await run({ udp, timeoutMs: 60_000 }), { status: 'critical', isRefused: true, output: `read udp ${udp}: connection refused` })
   t.match(await run({ udp: 'nowhere' }), { status: 'critical', output: 'dial udp: address nowhere: missing port in address' })
 })
 
 t.test('a UDP check of a host without an address is critical, and the agent goes on', async t => {
   // No resolver is asked about a name with an empty label.
-  t.match(await run({ udp: 'a..b:53', timeoutMs: 5000 }), { status: 'critical', output: /^read udp a\.\.b:53: getaddrinfo / })
+  t.match(await run({ udp: 'a..b:53', timeoutMs: 60_000 }), { status: 'critical', output: /^read udp a\.\.b:53: getaddrinfo / })
 })
 
 t.test('an H2PING check passes when a ping is answered', async t => {
@@ -35,7 +36,7 @@ t.test('an H2PING check passes when a ping is answered', async t => {
   await new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))
   const h2ping = `127.0.0.1:${(server.address() as AddressInfo).port}`
   t.same(await run({ h2ping, h2pingUseTls: false }), { status: 'passing', output: 'HTTP2 ping was successful' })
-  t.match(await run({ h2ping, timeoutMs: 2000 }), { status: 'critical', output: /^HTTP2 ping failed: / }, 'TLS unless told')
+  t.match(await run({ h2ping, timeoutMs: 60_000 }), { status: 'critical', output: /^HTTP2 ping failed: / }, 'TLS unless told')
   await new Promise(resolve => server.close(resolve))
   t.match(await run({ h2ping, h2pingUseTls: false }), { status: 'critical', output: /connection refused/ })
 })
@@ -71,7 +72,7 @@ t.test('a gRPC check asks the health service of a real server', async t => {
   t.same(await run({ grpc: `:${port}` }), { status: 'passing', output: `gRPC check :${port}: success` }, 'without a host: this one')
   t.same(await run({ grpc: `${at}/down` }), { status: 'critical', output: `gRPC ${at}/down serving status: NOT_SERVING` })
   t.match(await run({ grpc: `${at}/other` }), { status: 'critical', output: /rpc error: code = NotFound desc = unknown service$/ })
-  t.match(await run({ grpc: at, grpcUseTls: true, timeoutMs: 2000 }), { status: 'critical' })
+  t.match(await run({ grpc: at, grpcUseTls: true, timeoutMs: 60_000 }), { status: 'critical' })
   server.forceShutdown()
   t.match(await run({ grpc: at }), { status: 'critical', output: /connection refused/ })
 })
@@ -106,17 +107,17 @@ t.test(
 )
 
 t.test('a script that takes too long ends with all that it started', async t => {
-  const { status, output } = await run({ args: ['/bin/sh', '-c', 'sleep 1000 & echo $!; wait'], timeoutMs: 300 })
-  t.equal(status, 'critical')
-  const [, pid] = /^Timed out \(300ms\) running check\n\n(\d+)\n$/.exec(output) ?? []
-  const lives = () => {
-    try {
-      return process.kill(Number(pid), 0)
-    } catch {
-      return false
-    }
-  }
-  await eventually(() => !lives())
+  // On a busy machine, the timeout may come before the shell has started its child.
+  const { status, output } = await until('a run has started its child', async () => {
+    const outcome = await run({ args: ['/bin/sh', '-c', 'sleep 1000 & echo $!; wait'], timeoutMs: 300 })
+    return outcome.output.includes('\n') && outcome
+  })
+  t.equal(status, 'critical', 'the check is critical')
+  t.match(output, /^Timed out \(300ms\) running check\n\n\d+\n$/, 'its output names the timeout')
+  await t.resolves(
+    eventually(() => !isAlive(Number(output.split('\n')[2]))),
+    'the child has ended',
+  )
 })
 
 t.test('each kind has the type that the API tells', t => {

@@ -2,7 +2,18 @@
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import t from 'tap'
-import { call, endpointAt, Load, metricOf, startInstance, startScene, until } from '../../support/scenes/proxy-scene.ts'
+import {
+  apiId,
+  apiSni,
+  call,
+  endpointAt,
+  Load,
+  metricOf,
+  startInstance,
+  startScene,
+  until,
+  upstreamOf,
+} from '../../support/scenes/proxy-scene.ts'
 import { targetMs } from '../../support/speed.ts'
 
 t.setTimeout(600_000)
@@ -28,7 +39,11 @@ for (const [what, isCounted] of [
       return (server.address() as AddressInfo).port
     }
     const apps = [await startApp('first'), await startApp('second')] as const
-    const first = await startInstance(scene, 'first', apps[0])
+    // Requests are held until the load is shared again, which may take longer than the default timeouts of both sidecars.
+    scene.east.tell('web-sidecar-proxy', [
+      ['upstream', 'api?peer=west', { ...upstreamOf('api', 'http', apiSni, apiId), requestTimeoutMs: 0 }],
+    ])
+    const first = await startInstance(scene, 'first', apps[0], { localRequestTimeoutMs: 0 })
     let second = await startInstance(scene, 'second', apps[1])
     t.teardown(() => Promise.all([first.close(), second.close()]))
     const ports = [first.port('public')!, second.port('public')!] as const

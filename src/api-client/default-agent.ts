@@ -8,6 +8,7 @@ import { get } from 'node:http'
 import { connect } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
 import { findOwnAgent, ownAgents, systemAgentHome } from '../lib/host/own-agents.ts'
+import { isStarting } from '../lib/host/starting-host.ts'
 import { UserError } from '../lib/user-error.ts'
 import { fromEnvironment, type HttpFlags, type Environment } from './settings.ts'
 
@@ -57,6 +58,8 @@ export async function awaitOwnAgent(
 /** If a command without an address finds nothing on the default port, adds the other running agents to its error. */
 export async function withOtherAgents(error: unknown, flags: HttpFlags, context: Environment, ports = usualPorts): Promise<unknown> {
   if (!(error instanceof UserError) || namesAgent(flags, context) || !isRefused(error)) return error
+  if (isStarting(context.env['HOME']))
+    return new UserError('"isthmus up" is starting the agent of this host. Repeat this command.', error.exitCode, { cause: error })
   const own = ownAgents(context.env['HOME']).map(each => `  --http-addr ${each.url}`)
   if (own.length === 0 && existsSync(agentUnitOfUp) && !existsSync(`${systemAgentHome}/ca.pem`))
     return new UserError(`${error.message}\nThe unit isthmus-agent is stopped. On a host of "isthmus up", repeat that command as root.`)

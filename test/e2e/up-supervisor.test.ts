@@ -43,6 +43,12 @@ t.test('the steps read an inherited descriptor, and only the host remains', opti
   t.match(procFile(host.pids()[2]!, 'environ'), 'MALLOC_ARENA_MAX=1', 'the processes have the settings of malloc')
 })
 
+t.test('a command waits for the host even before the steps have started', options, async t => {
+  const { host, up } = startUp(t)
+  await until('the steps have a process', async () => childrenOf(up).length > 0, undefined, 5)
+  t.match(await host.run('status'), { code: 0, stdout: /^acme: no partners/ })
+})
+
 t.test('an interrupted first start leaves nothing behind', options, async t => {
   const { host, up, hasAgent, exited } = startUp(t)
   await hasAgent()

@@ -15,8 +15,11 @@ export async function whileStarting<T>(home: string | undefined, start: () => Pr
 }
 
 export async function awaitStart(home: string | undefined): Promise<void> {
-  if (!home) return
-  while (starterOf(markerIn(home)) !== undefined) await delay(200)
+  while (isStarting(home)) await delay(200)
+}
+
+export function isStarting(home: string | undefined): boolean {
+  return Boolean(home) && starterOf(markerIn(home!)) !== undefined
 }
 
 function mark(path: string): boolean {

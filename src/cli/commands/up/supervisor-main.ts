@@ -7,6 +7,8 @@ import { spawn, type ChildProcess, type StdioOptions } from 'node:child_process'
 import { once } from 'node:events'
 import { constants } from 'node:os'
 import { messageOf } from '../../../lib/errors.ts'
+import { ownAgents } from '../../../lib/host/own-agents.ts'
+import { whileStarting } from '../../../lib/host/starting-host.ts'
 import { setBlocking } from '../../../lib/node-internals/handles.ts'
 import { processContext } from '../../context.ts'
 import { inheritedDescriptors } from '../../process/inherited-descriptors.ts'
@@ -63,7 +65,16 @@ async function start(stopped: AbortSignal): Promise<RunningCommand> {
   return foreground && code === 0 ? foreground.started() : { stop: () => Promise.resolve(), left: Promise.resolve() }
 }
 
-void untilSignal(start, { isService: isDetached() })
+/**
+ * The child needs a moment to start, in which a command of this user would find no agent and fail. If another agent runs, commands do not
+ * wait yet, because one of them may feed `--accept`.
+ */
+function startMarked(stopped: AbortSignal): Promise<RunningCommand> {
+  const home = context.env['HOME']
+  return ownAgents(home).length > 0 ? start(stopped) : whileStarting(home, () => start(stopped))
+}
+
+void untilSignal(startMarked, { isService: isDetached() })
   .finally(() => foreground?.stop())
   .catch((error: unknown) => {
     context.stderr.write(`${messageOf(error)}\n`)

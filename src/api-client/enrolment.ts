@@ -5,7 +5,7 @@
 import { randomUUID, X509Certificate } from 'node:crypto'
 import { existsSync, linkSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { homedir } from 'node:os'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { dialer } from '../lib/dial/dialer.ts'
 import { messageOf } from '../lib/errors.ts'
 import { replaceFile } from '../lib/host/replace-file.ts'
@@ -17,7 +17,13 @@ import { followRoots } from './follow-roots.ts'
 import type { Environment, HttpFlags } from './settings.ts'
 import { readToken } from './token.ts'
 
-type ProxyFlags = HttpFlags & { cacheDir?: string; as?: string; port?: number }
+interface ProxyFlags extends HttpFlags {
+  cacheDir?: string
+  as?: string
+  port?: number
+  /** Set by a command that only reads a sidecar's credentials. An enrolment of its own would use up the sidecar's file. */
+  borrowsEnrolment?: boolean
+}
 
 /** Returns the flags for connecting to the cluster. Flags in `given` take precedence. */
 export async function enrol(text: string, given: ProxyFlags, context: Environment): Promise<ProxyFlags> {
@@ -31,6 +37,10 @@ export async function enrol(text: string, given: ProxyFlags, context: Environmen
   if (hasAlias) {
     dialer.addAlias(addresses[0]!, serverNames.DNS)
     flags.tlsServerName ??= serverNames.TLS
+  }
+  if (given.borrowsEnrolment) {
+    if (existsSync(accessorFile)) return flags
+    throw new UserError(`no sidecar has enrolled with this file in ${dirname(directory)}: start it first, or give its --cache-dir`)
   }
   if (!existsSync(accessorFile)) {
     // The token is written to a private file and then linked: if several processes start together, one wins, and none reads a half-written

@@ -7,7 +7,7 @@ import { ipv6Loopback } from '../lib/dial/loopback.ts'
 import { messageOf } from '../lib/errors.ts'
 import { UserError } from '../lib/user-error.ts'
 import type { ServiceSource } from '../registration/service-file.ts'
-import { parsePort, type AgentCall } from './command.ts'
+import { collectPairs, parsePort, type AgentCall } from './command.ts'
 import { editEntry } from './edit-entry.ts'
 import { withStartingAgent } from './process/absent-agent.ts'
 import { memberMeta } from '../mesh/names/service-name.ts'
@@ -20,6 +20,7 @@ export interface ServiceFlags {
   port?: number
   protocol?: string
   member?: string
+  meta?: Record<string, string>
   sourceAddress?: string
   cacheDir?: string
 }
@@ -45,6 +46,11 @@ export function withServiceFlags(command: Command): Command {
         'grpc',
       ]),
     )
+    .option(
+      '--meta <key=value>',
+      "with --port: metadata of this instance, such as version=v2 for a resolver's subsets; repeatable",
+      collectPairs,
+    )
     .option('--member <name>', 'with --port: the name of this instance for "isthmus share --members", such as kafka-0')
     .option(
       '--source-address <address>',
@@ -60,16 +66,19 @@ function parseSourceAddress(text: string): string {
 }
 
 /** Returns the service to register: a definition built from the flags, the file of --service, or undefined if there is neither. */
-export function serviceSource({ service, as: name, port, protocol, member, sourceAddress }: ServiceFlags): ServiceSource | undefined {
+export function serviceSource(flags: ServiceFlags): ServiceSource | undefined {
+  const { service, as: name, port, protocol, member, sourceAddress } = flags
   if (name !== undefined && port !== undefined) {
     const app = sourceAddress === ipv6Loopback && { local_service_address: ipv6Loopback }
     const connect = { sidecar_service: { proxy: { ...app, config: { [sourceAddressKey]: sourceAddress } } } }
-    return { name, port, ...(member && { meta: { [memberMeta]: member } }), ...(sourceAddress && { connect }) }
+    const meta = member ? { ...flags.meta, [memberMeta]: member } : flags.meta
+    return { name, port, ...(meta && { meta }), ...(sourceAddress && { connect }) }
   }
   if (sourceAddress !== undefined)
     throw new UserError(
       `--source-address needs --as NAME --port PORT; in a registration, set ${sourceAddressKey} in the Proxy.Config of the sidecar`,
     )
+  if (flags.meta) throw new UserError('--meta needs --as NAME --port PORT; in a registration, set Meta')
   if (member !== undefined) throw new UserError(`--member needs --as NAME --port PORT; in a registration, set Meta.${memberMeta}`)
   if ((port ?? protocol) !== undefined) throw new UserError('Write it as: --as NAME --port PORT [--protocol PROTOCOL]')
   return service

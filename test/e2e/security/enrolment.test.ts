@@ -106,6 +106,23 @@ t.test('a workload follows its server by name, even if another has the address, 
   await sidecar.stop()
 })
 
+t.test('a sidecar registers its --meta, and lends its enrolment to redirect-traffic', async t => {
+  const [joining, [port]] = [`--join ${await enrolment('--service shop')}`, await freePorts(1)]
+  await on('server', `config write ${file('shop.json', '{"Kind":"service-defaults","Name":"shop","Mode":"transparent"}')}`)
+  const redirect = `connect redirect-traffic ${joining} --proxy-id shop-sidecar-proxy --node-name shop--1 --proxy-uid 5995 --print`
+  const cache = `--cache-dir ${file('shop')}`
+  t.match(await on('root', `${redirect} ${cache}`), { code: 1, output: /start it first/ }, 'it does not use up the file')
+  const sidecar = begin('s', `sidecar ${joining} ${cache} --node shop--1 --as shop --port ${port} --meta version=v2 --member shop-0`)
+  await until('it runs', async () => sidecar.log().includes('is running'))
+  const nodesWith = async (version: string) =>
+    (await on('server', 'catalog nodes --service shop --filter', `ServiceMeta.version == ${version} and ServiceMeta.member == "shop-0"`))
+      .output
+  t.match(await nodesWith('v2'), /^shop--1 /m, 'the instance has the metadata')
+  t.notMatch(await nodesWith('v1'), 'shop--1 ', 'and no other')
+  t.match(await on('root', `${redirect} ${cache}`), { code: 0, output: /redirect to :21\d+/ }, "the rules have the sidecar's port")
+  await sidecar.stop()
+})
+
 t.test('a wildcard is refused as an advertised address', async t => {
   t.match(await on('server', 'sidecar --as web --port 1 --address 0.0.0.0'), { code: 1, output: /leave the flag out/ })
   t.match(await on('server', 'gateway --address 127.0.0.1:1 --wan-address 0.0.0.0:1'), { code: 1, output: /peers cannot dial/ })

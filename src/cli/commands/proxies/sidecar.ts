@@ -90,6 +90,7 @@ export function registerSidecar(program: Command, context: CliContext): void {
         'port',
         'protocol',
         'member',
+        'meta',
         'sourceAddress',
         'join',
         'node',

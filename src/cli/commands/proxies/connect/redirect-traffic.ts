@@ -19,6 +19,7 @@ import { loadSystemCalls } from '../../../../proxy/capture/system-sockets.ts'
 import { SnapshotClient } from '../../../../proxy/control/snapshot-client.ts'
 import { agentCommand, parsePort, say, wholeNumber } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
+import { withJoinFlag } from '../../../service-flags.ts'
 import { redirectRules, undoRules, type Redirection } from './redirect-rules.ts'
 
 interface Flags {
@@ -42,6 +43,8 @@ interface Flags {
   netns?: string
   print?: boolean
   undo?: boolean
+  join?: string
+  cacheDir?: string
 }
 
 const onHost = 'on a shared host, use --service NAME --app-uid USER'
@@ -51,7 +54,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     <T>(parse: (text: string) => T) =>
     (text: string, before: T[] = []) => [...before, parse(text)]
   const ofProxy = (flags: string, text: string) => new Option(flags, text).conflicts('proxyId')
-  agentCommand<Flags>(
+  const command = agentCommand<Flags>(
     connect,
     'redirect-traffic',
     "Redirect an app's connections to its transparent sidecar",
@@ -106,6 +109,15 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     .option('--netns <path>', 'network namespace to change, such as /var/run/netns/web')
     .option('--print', 'print the rules for nft -f instead of applying them')
     .option('--undo', 'remove the rules of the network namespace, or those of --app-uid')
+  withJoinFlag(command)
+    .option('--cache-dir <dir>', 'with --join: that of the sidecar, which has enrolled there; default: ~/.isthmus of --proxy-uid')
+    .hook('preAction', () => {
+      const { join, cacheDir, proxyUid } = command.opts<Flags>()
+      if (join === undefined) return
+      command.setOptionValue('borrowsEnrolment', true)
+      const home = cacheDir === undefined && proxyUid !== undefined && proxyUid !== process.getuid?.() && homeOf(proxyUid)
+      if (home) command.setOptionValue('cacheDir', `${home}/.isthmus`)
+    })
 }
 
 async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirection> {
@@ -223,6 +235,10 @@ function parseUser(text: string): number {
   const uid = /^\d+$/.test(text) ? text : spawnSync('id', ['-u', '--', text], { encoding: 'utf8' }).stdout?.trim()
   if (!uid || Number(uid) >= 2 ** 32 - 1) throw new InvalidArgumentError('write the name of an existing user, or a numeric user id.')
   return Number(uid)
+}
+
+function homeOf(uid: number): string | undefined {
+  return spawnSync('getent', ['passwd', String(uid)], { encoding: 'utf8' }).stdout?.split(':')[5]
 }
 
 function parsePorts(text: string): string {

@@ -329,7 +329,7 @@ function plainRule(decision: Decision, name = '', requires?: JwtRequirement, unp
 }
 
 /** The name of a source in decisions. */
-export function ruleOf({ peer, name, destination }: Source): string {
+export function ruleOf({ peer, name, destination }: Pick<Source, 'peer' | 'name' | 'destination'>): string {
   const origin = !peer ? '' : peer.startsWith(partitionPrefix) ? `${peer}/` : `peer:${peer}/`
   return `${origin}${name} => ${destination}`
 }

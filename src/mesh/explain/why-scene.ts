@@ -73,15 +73,17 @@ export interface WhyScene {
   trustDomain: string
   /** The admin partition that is asked. */
   partition: string
+  /** True if a host runs the shared sidecar process that `import --listen` needs. */
+  opensPorts: boolean
   /** Index of an entry's last change; undefined if it does not exist. */
   indexOf(kind: ConfigEntryKind, name: string): number | undefined
   /** The service-intentions entry of a service; undefined if there is none. */
   intentionsEntry(service: string): IntentionsEntry | undefined
   /**
-   * Returns an explanation and a next step if the intention for this caller from a peer has expired, or if the Kubernetes resources that
-   * could share the service are suspended. Otherwise returns undefined.
+   * Returns an explanation and a next step if the intention for this caller from a peer has expired, if the call was revoked, or if the
+   * Kubernetes resources that could share the service are suspended. Otherwise returns undefined.
    */
-  expiredShare(service: string, caller: PeerCaller): { text: string; next: AdviceText } | undefined
+  endedShare(service: string, caller: PeerCaller): { text: string; next: AdviceText } | undefined
   /** Returns the intentions of a name that also apply where a partner's call is routed to another service. */
   calledName(name: string): CalledName
   /** Describes a running proxy that cannot apply these intentions to the peer's calls to `target`. */

@@ -72,7 +72,9 @@ export function explain(question: Question, scene: WhyScene): WhyReport {
   if (source.partition) walk.explainPartitionCaller(source.partition)
   else if (source.peer === '') walk.explainLocalCaller()
   else walk.explainPeerCaller()
-  for (const step of walk.steps) step.next &&= singleHostAdvice(step, question) ?? step.next
+  const peer = source.peer || destination.peer
+  const host = { opensPorts: scene.opensPorts, hasPeering: peer !== '' && scene.peer(peer) !== undefined }
+  for (const step of walk.steps) step.next &&= singleHostAdvice(step, question, host) ?? step.next
   if (origin === undefined) return settle(asked, walk.steps, walk.probe)
   const [only, ...more] = walk.services
   return settle({ ...asked, origin: originText(origin), destination: only && more.length === 0 ? only : originText(origin) }, walk.steps)
@@ -216,7 +218,7 @@ class Explanation {
       const unknown = this.#scene.unknownConsumers(destination.service)
       const also = unknown.length === 0 ? '' : `; its export names ${unknown.join(', ')}, but there is no such peering`
       this.#add(
-        this.#withExpiry(
+        this.#withShareEnd(
           {
             step: 'export',
             state: 'failed',
@@ -529,7 +531,7 @@ class Explanation {
     this.steps.push(...links.filter(each => !isMissing(each)))
     const atName = called && explainCalledName(called, this.#question, this.#scene)
     if (atName) atName.intentionsOf = this.#question.destination.service
-    if (atName) this.#add(this.#withExpiry(target === undefined ? atName : { ...atName, target }, this.#question.destination.service))
+    if (atName) this.#add(this.#withShareEnd(target === undefined ? atName : { ...atName, target }, this.#question.destination.service))
     if (atName?.state === 'failed') return
     const step = peer === '' ? this.#intentionsStep(called, uri, request) : this.#decidedByPeer({ service, peer }, plan!, request)
     if (step && peer === '') step.intentionsOf = service
@@ -538,17 +540,17 @@ class Explanation {
       step.next = advised`follow the warning of: ${isthmus`share ${this.#question.destination.service}`}`
       step.isNextForShare = true
     }
-    if (step !== undefined) this.#add(this.#withExpiry(target === undefined ? step : { ...step, target }, service))
+    if (step !== undefined) this.#add(this.#withShareEnd(target === undefined ? step : { ...step, target }, service))
   }
 
   /**
-   * If the step failed because a share has expired, replaces its advice with how to renew the share. Rewriting the export or the intention
-   * would not renew it.
+   * If the step failed because a share has expired or was revoked, replaces its advice with how to share again. Rewriting the export or the
+   * intention would not do that.
    */
-  #withExpiry(step: WhyStep, service: string): WhyStep {
+  #withShareEnd(step: WhyStep, service: string): WhyStep {
     const { service: name, peer } = this.#question.source
-    const expired = peer !== '' && step.state === 'failed' && this.#scene.expiredShare(service, { name, peer })
-    return expired ? { ...step, text: `${step.text}; ${expired.text}`, next: expired.next, isNextForShare: true } : step
+    const ended = peer !== '' && step.state === 'failed' && this.#scene.endedShare(service, { name, peer })
+    return ended ? { ...step, text: `${step.text}; ${ended.text}`, next: ended.next, isNextForShare: true } : step
   }
 
   /** Explains the terminating gateways that link the service. `plan` is undefined if a mesh gateway has passed a peer's call through. */

@@ -2,7 +2,7 @@
  * A share is an export to a peer, together with an intention for one of the peer's services. A share has no record of its own. This
  * file converts between a share's terms and its intention source. mesh/access computes the changes that create and end shares.
  */
-import { type Advice, advise } from '../../lib/text/advice.ts'
+import { type Advice, type AdviceText, advise, advised, isthmus } from '../../lib/text/advice.ts'
 import { isEarly } from '../../lib/time/expiry.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { isExportedToPeer } from '../routing/exported.ts'
@@ -157,6 +157,16 @@ export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource,
   if (grantOf(source)) return advise(`to ${verb} it on the same terms`, command)
   const reason = hasLostTerms(source) ? 'its paths and methods are no longer stored' : 'the caller was also denied'
   return advise(`${reason}, so add --path, --method and --rate to this command, or it allows all requests`, [...command, '--replace'])
+}
+
+/**
+ * How to share a revoked call again. A revocation discards the terms, so the command has placeholders for them: without these, it would allow
+ * all requests for ever.
+ */
+export function reshareAdvice(service: string, { name, peer }: PeerCaller, isHttp: boolean): AdviceText {
+  const requests = isHttp ? ['--path', 'PATH', '--method', 'METHOD'] : []
+  const share = isthmus`share ${service} --with ${name}@${peer} ${requests} --for DURATION`
+  return advised`"${isthmus`audit service-intentions ${service}`}" shows the former terms; to share it again, state each that is to apply: ${share}`
 }
 
 /** Returns the time until the source's expiry, as a value for `--for`. */

@@ -37,6 +37,7 @@ export type SnapshotTables = Pick<
   | 'peerings'
   | 'externalNames'
   | 'suspensions'
+  | 'histories'
   | 'drain'
   | 'stops'
   | 'pendingChanges'

@@ -4,11 +4,13 @@
  */
 import { adviceOf } from '../../../lib/text/advice.ts'
 import { encode } from '../../../lib/shape.ts'
+import { isRevoked, marksFor } from '../../../mesh/access/revocations.ts'
+import { isHttpLike } from '../../../mesh/config/protocol.ts'
 import { membersOf } from '../../../mesh/sharing/share-members.ts'
 import type { ConfigEntryKind } from '../../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { isSuspended, resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
-import { expiryText, renewalAdvice, type PeerCaller } from '../../../mesh/sharing/shares.ts'
+import { expiryText, renewalAdvice, reshareAdvice, type PeerCaller } from '../../../mesh/sharing/shares.ts'
 import type { IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../../mesh/peering/freshness.ts'
 import { importDecision } from '../../../mesh/authorization/imports.ts'
@@ -17,7 +19,7 @@ import type { Peering } from '../../../mesh/peering/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../../mesh/plan/plan.ts'
 import { consumersIn, partitionConsumersIn, servedElsewhereMeta } from '../../../mesh/routing/exported.ts'
 import { isEdgeKind } from '../../../mesh/snapshot/edge-listener.ts'
-import { isSameName } from '../../../mesh/names/service-name.ts'
+import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
 import { type CheckServiceNode, leadsToService, NodeService, type Upstream } from '../../../mesh/catalog/service.ts'
 import type { Endpoint, Intentions, Resource } from '../../../mesh/snapshot/snapshot.ts'
 import type { CalledSidecar } from '../../../mesh/explain/why-intentions.ts'
@@ -29,10 +31,12 @@ import type { Question } from '../../../mesh/explain/why.ts'
 import { JwtVerifier } from '../../../wire/jwt/jwt-verifier.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
 import { isTerminating, linkOf } from '../../state/catalog/entries/linked-services.ts'
+import { storedRevocations } from '../../state/catalog/entries/revocation-rule.ts'
 import { isDownAtPeer } from '../../state/catalog/imports/down-at-peer.ts'
 import { servingInstances } from '../../state/catalog/liveness-check.ts'
 import { nameOwner } from '../../state/catalog/name-owner.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
+import { hostService, isHostOfUp, isManaged } from '../../../mesh/catalog/single-host.ts'
 import { podCheck } from '../../../mesh/catalog/kubernetes.ts'
 import { instanceName, isDown, servingStatus, wanEndpoints } from '../../state/catalog/endpoints.ts'
 import { consumersOf } from './exports.ts'
@@ -84,11 +88,14 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     datacenter,
     trustDomain,
     partition: tables.partitionName,
+    opensPorts:
+      tables.gateways().value.some(each => isHostOfUp(each.node.meta)) ||
+      tables.instances(hostService).value.some(each => isManaged(each.service)),
     indexOf: (kind, name) => indexOf(context, kind, name),
     intentionsEntry: service => intentionsEntry(context, service),
     groupOf: source => groupOfSource(context, source),
     calledName: name => new CalledName(calledSources(tables.configEntry('service-intentions', name).value)),
-    expiredShare: (service, caller) => expiredShare(context, service, caller),
+    endedShare: (service, caller) => endedShare(context, service, caller),
     chain: (service, localCaller) => readChain(tables, { service, datacenter, trustDomain, localCaller }).value,
     caller: undefined,
     peer: name => peerFacts(name, context, peerings),
@@ -197,7 +204,7 @@ function groupOfSource({ tables }: SnapshotContext, { name, peer = '', destinati
   return { group, revokedIn: isRevokedHere ? destination : '*' }
 }
 
-function expiredShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['expiredShare']> {
+function endedShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['endedShare']> {
   const resolver = (name: string) => tables.configEntry('service-resolver', name).value
   const main = resolver(service)?.redirect?.service ?? ''
   const intentions = (name: string) => tables.configEntry('service-intentions', name).value
@@ -207,11 +214,13 @@ function expiredShare({ tables }: SnapshotContext, service: string, caller: Peer
   if (source) {
     const entry = intentions(source.destination)!
     const stored = sourcesFrom(entry, caller).find(each => each.name === source.name)!
-    if (!hasExpired(stored)) return undefined
-    return { text: expiryText(entry, stored), next: adviceOf(renewalAdvice(entry, stored, Date.now())) }
+    if (hasExpired(stored)) return { text: expiryText(entry, stored), next: adviceOf(renewalAdvice(entry, stored, Date.now())) }
   }
   const suspension = tables.suspensions().value.find(each => each.peer === caller.peer)
-  return isSuspended(suspension, service) ? { text: suspensionText(suspension), next: resumeAdvice(suspension) } : undefined
+  if (!source && isSuspended(suspension, service)) return { text: suspensionText(suspension), next: resumeAdvice(suspension) }
+  const call = { kind: 'share', service: nameKey(called), peer: caller.peer, caller: nameKey(caller.name) } as const
+  if (!isRevoked(marksFor(storedRevocations(tables), caller.peer), call)) return undefined
+  return { text: 'the call was revoked', next: reshareAdvice(called, caller, isHttpLike(tables.protocol(called).value)) }
 }
 
 /** The sidecars of a service, those on this node first. */

@@ -58,9 +58,9 @@ export function ruleOn(changes: readonly Change[], intent: Intent | undefined, t
   return { ...kept, events: [], compare: [...read.values()], ranges: [noHistoryWritten(tables.revision)] }
 }
 
-const cache = new WeakMap<Tables, { index: number; revocations: Revocations }>()
+const cache = new WeakMap<object, { index: number; revocations: Revocations }>()
 
-export function storedRevocations(tables: Tables): Revocations {
+export function storedRevocations(tables: Pick<Tables, 'histories'>): Revocations {
   const { index } = tables.histories
   if (cache.get(tables)?.index !== index) cache.set(tables, { index, revocations: revocationsIn(tables.histories.values()) })
   return cache.get(tables)!.revocations

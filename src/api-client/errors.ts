@@ -171,7 +171,7 @@ export async function doing<T>(what: string, work: Promise<T>): Promise<T> {
     return await work
   } catch (error) {
     const { reason, detail } = responseOf(error) ?? {}
-    const message = `Error ${what}: ${messageOf(error)}${detail ? `\n${detail}` : ''}`
+    const message = `Error ${what}: ${messageOf(error)}${detail && !messageOf(error).includes(detail) ? `\n${detail}` : ''}`
     throw new UserError(withNextStep(message, reason), error instanceof UserError ? error.exitCode : 1, {
       cause: error,
     })

@@ -20,6 +20,7 @@ import type { CliContext } from './context.ts'
 import { arrangeHelp } from './help.ts'
 import { addressFlags, withHttpFlags } from './http-flags.ts'
 import { limitPartitionFlag } from './partition-flag.ts'
+import { errorWithFlags } from './with-flags.ts'
 import { withOtherAgents, withDefaultAgent } from '../api-client/default-agent.ts'
 
 export type Register = (program: Command, context: CliContext) => void
@@ -102,7 +103,7 @@ export function agentCommand<Flags extends object>(
     try {
       await action(call)
     } catch (error) {
-      throw await withOtherAgents(error, flags, context)
+      throw await withOtherAgents(errorWithFlags(error, call), flags, context)
     } finally {
       // The module is imported on demand, because it loads zod, which slows the start.
       if (client.accessHeaders.length > 0) (await import('./access-report.ts')).printAccessHeaders(call, client.accessHeaders)

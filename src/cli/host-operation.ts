@@ -9,7 +9,6 @@ import { UserError } from '../lib/user-error.ts'
 import { isHostOfUp, isManaged } from '../mesh/catalog/single-host.ts'
 import type { Method, RequestPath, RequestOf, ResponseOf } from '../wire/api/api.ts'
 import type { AgentCall } from './command.ts'
-import { errorWithFlags } from './with-flags.ts'
 
 export function isAgentHere({ address }: AgentClient): boolean {
   return address.startsWith('unix:') || isOwnAddress(hostOfUrl(address))
@@ -39,7 +38,7 @@ export function runWithPort(caller: string, target: string, port: number | 'PORT
 }
 
 export async function hostOperation<M extends Method, Path extends RequestPath<M>>(
-  { client, sameAgent }: Pick<AgentCall, 'client' | 'sameAgent'>,
+  { client }: Pick<AgentCall, 'client'>,
   flag: string,
   method: M,
   path: Path,
@@ -55,6 +54,6 @@ export async function hostOperation<M extends Method, Path extends RequestPath<M
       throw new UserError(
         `${flag} needs an agent of this release. Restart the agent with it; on a host of "isthmus up", repeat that command.`,
       )
-    throw errorWithFlags(new UserError(withNextStep(error.message, error.reason), 1, { cause: error }), { sameAgent })
+    throw new UserError(withNextStep(error.message, error.reason), 1, { cause: error })
   }
 }

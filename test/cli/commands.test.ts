@@ -355,7 +355,7 @@ void t.test("intention: a denial says that a peer's service of the same name may
   const Sources = [allowed('web', 'east'), allowed('web', 'west', 'deny'), allowed('cron', 'west')]
   await run(['config', 'write', '-'], JSON.stringify({ Kind: 'service-intentions', Name: 'api', Sources }))
   const hint =
-    'This does not apply to web@east, a service of a peer, which is still allowed to call api. For the entry that denies it: isthmus intention create -deny web@east api\n'
+    'This does not apply to web@east, a service of a peer, which is still allowed to call api. To deny it: isthmus unshare api --with web@east\n'
   t.same(await run(['intention', 'create', '-deny', 'web', 'api']), { ...ok('Created: web => api (deny)\n'), stderr: hint })
   t.same(await run(['intention', 'create', '-replace', '-deny', 'web', 'api']), { ...ok(''), stderr: hint })
   t.same(await run(['intention', 'create', '-replace', 'web', 'api']), ok(''))

@@ -77,7 +77,7 @@ t.test('with an agent that has web and api, and the peering east', async t => {
   await t.test('an intention that was meant for the caller of a peer', async t => {
     t.match(await cli('intention create -allow shop api'), {
       code: 0,
-      stderr: /does not apply to shop@east.*: isthmus intention create -allow shop@east api\n$/,
+      stderr: /does not apply to shop@east.*: isthmus share api --with shop@east\n$/,
     })
   })
 

@@ -56,9 +56,39 @@ const advising = [
   ...printedAsIs.match(/\S+/g)!.map(path => `:!src/${path}`),
 ]
 
+const sourcesIn = (...paths: string[]) => execFileSync('git', ['ls-files', ...paths], { encoding: 'utf8' }).match(/.*\.ts$/gm)!
+
+/** The lines in which a command words a step itself. `up` and `down` have no connection flags, and usage lines are no steps. */
+const commandLines = sourcesIn('src/cli/commands', ':!src/cli/commands/up')
+  .flatMap(file => readFileSync(file, 'utf8').split('\n'))
+  .filter(line => !line.includes('Write it as'))
+const changes = String.raw`isthmus (?:(?:(?:un)?(?:share|import)|invite|accept|evict|remove-app|drain) |replace-keys|[\w -]+ (?:create|write|delete|update|configure|restore|revoke|export|offboard|generate-token)\b)`
+
+await t.test('a step that changes a cluster has the connection flags', async t => {
+  const steps = commandLines.filter(line => line.search(new RegExp(`(?<!Next, at \\S+): ${changes}`)) >= 0)
+  t.ok(steps.length > 0, 'such steps are found')
+  t.strictSame(
+    steps.filter(line => !line.includes('sameAgent')),
+    [],
+    'none would change the default agent instead',
+  )
+})
+
+/** The last words before the steps that need a scene of their own: a third cluster, a lost proxy, `up --dns`, or no guest domain. */
+const withoutCase = ['new partner', 'one with', 'the gateways', 'import it', 'it with']
+
+await t.test('a step that changes a cluster has a case in command-advice.test.ts', async t => {
+  const cases = readFileSync('test/e2e/diagnostics/command-advice.test.ts', 'utf8')
+  const leadIn = new RegExp(String.raw`(\w+ \w+)(?: \$\{\w+\})?: (?:${changes}|\$\{(?:command|change|share))`, 'g')
+  const leadIns = commandLines
+    .filter(line => line.includes('sameAgent}'))
+    .flatMap(line => Array.from(line.matchAll(leadIn), found => found[1]!))
+  const missing = new Set(leadIns.filter(words => !cases.includes(`${words}/`)))
+  t.strictSame([...missing].sort(), withoutCase.toSorted(), 'the pattern of a case ends with the words before each other step')
+})
+
 await t.test('advice writes its commands with the tag isthmus, so that the CLI needs no search for them', async t => {
-  const files = execFileSync('git', ['ls-files', ...advising], { encoding: 'utf8' }).match(/.*\.ts$/gm)!
-  const missed = files.flatMap(file =>
+  const missed = sourcesIn(...advising).flatMap(file =>
     readFileSync(file, 'utf8')
       .split('\n')
       .filter(line => !/^\s*(?:\/[/*]|\*)/.test(line))

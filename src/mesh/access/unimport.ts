@@ -82,7 +82,7 @@ export function demandListed(entries: readonly ImportedServices[], withdrawal: W
   if (!entry && covering.length === 0 && !withdrawal.closesPeer)
     throw new MeshError(
       'bad-request',
-      advised`${peer} has no imports, so nothing was withdrawn: without an entry for it or for *, every local service may call it. To allow only some: ${isthmus`import SERVICE@PEER --for SERVICE`}. To allow none: ${isthmus`unimport --peer PEER`}`,
+      advised`${peer} has no imports, so nothing was withdrawn: without an entry for it or for *, every local service may call it. To allow only some: ${isthmus`import SERVICE@${peer} --for CALLER`}; to allow none: ${isthmus`unimport --peer ${peer}`}`,
     )
   const chosen = [...own, ...covering]
   const listedServices = [...known.ports(withdrawal), ...chosen.map(item => item.name)]

@@ -62,7 +62,9 @@ function endedShare(caller: string, service: string, peer: string, tables: Table
 }
 
 function removal(caller: string, service: string, peer: string): AdviceText {
-  return caller === hostService ? advised`Close the port (${isthmus`unimport ${service}@${peer}`})` : 'Remove the upstream'
+  return caller === hostService
+    ? advised`Close the port (${isthmus`unimport ${service}@${peer} --for ${hostService}`})`
+    : 'Remove the upstream'
 }
 
 function reasonOf(service: string, peering: Peering | undefined, tables: Tables): ClosedUpstream['reason'] {

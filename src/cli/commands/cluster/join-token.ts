@@ -2,6 +2,7 @@
 import { Option, type Command } from 'commander'
 import { doing } from '../../../api-client/errors.ts'
 import { formatDuration } from '../../../lib/duration.ts'
+import { noAddress } from '../../../lib/net/address.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { containerAdvice, decodeJoinToken, loopbackAdvice } from '../../../wire/cluster/join-token.ts'
 import { apiPath } from '../../../api-client/api-path.ts'
@@ -34,10 +35,14 @@ export function registerJoinToken(program: Command, context: CliContext): void {
       const created = decodeJoinToken(answer.JoinToken, flags.host ? 'host' : flags.service ? 'workload' : 'agent')
       const advice = loopbackAdvice(created) ?? containerAdvice(created)
       if (advice !== undefined) printNotes(context, [advice])
-      if (flags.host)
-        context.stderr.write(
-          `This file gives full control of the cluster. It works once, until ${answer.ExpirationTime}.\nNext, on ${flags.host}: isthmus up --join FILE --bind ITS_ADDRESS\nIf partners dial this cluster, add: --public HOST:PORT\n`,
-        )
+      if (!flags.host) return
+      // Either all gateways of a cluster are public, or none. A join that breaks this rule fails, and uses up the file.
+      const gateways = await client.json('GET', apiPath('/v1/catalog/service/*', 'mesh-gateway')).catch(() => [])
+      const isPublic = gateways.some(each => each.ServiceTaggedAddresses?.wan?.Address !== noAddress)
+      const next = `isthmus up --join FILE --bind ITS_ADDRESS${isPublic ? ' --public HOST:PORT' : ''}`
+      context.stderr.write(
+        `This file gives full control of the cluster. It works once, until ${answer.ExpirationTime}.\nNext, on ${flags.host}: ${next}\n`,
+      )
     },
   )
   withFormat(create)

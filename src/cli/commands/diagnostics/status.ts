@@ -67,7 +67,7 @@ async function print({
   if (flags.problems) status.Partners = status.Partners.filter(each => each.Problems.length > 0)
   const details = () => {
     if (flags.table) return partnerTable(status)
-    return flags.problems ? groupedLines(problems) : statusLines(status)
+    return flags.problems ? groupedLines(problems) : statusLines(status, sameAgent)
   }
   const lines = format === 'json' ? JSON.stringify(status, undefined, 2).split('\n') : [head, ...details()]
   say(context, lines.map(visible).join('\n'))
@@ -88,11 +88,11 @@ function groupedLines(problems: readonly StatusProblem[]): string[] {
   })
 }
 
-function statusLines({ Time, Partners, Problems, Apps }: Status): string[] {
+function statusLines({ Time, Partners, Problems, Apps }: Status, sameAgent: string): string[] {
   return [
     ...Problems.flatMap(problemLines),
     ...Partners.flatMap(each => partnerLines(each, Date.parse(Time))),
-    ...(Partners.length === 0 ? ['To add one: isthmus invite NAME, or isthmus accept FILE'] : []),
+    ...(Partners.length === 0 ? [`To add one: isthmus invite NAME${sameAgent}, or isthmus accept FILE${sameAgent}`] : []),
     ...appTable(Apps),
   ]
 }

@@ -208,6 +208,6 @@ function explain(error: unknown, { inviter, expiresAt }: Invitation): string {
   if (hasReason(error, 'other-invitee')) return body
   if (!dialSteps.some(step => hasReason(error, step)))
     return `Error accepting the invitation: ${statusOf(error) === 403 ? messageOf(error) : body}`
-  const ifWrong = ` If the address is wrong, ${inviter} corrects it with "isthmus up --public HOST:PORT", and invites you again.`
+  const ifWrong = ` If the address is wrong, ${inviter} corrects it with "isthmus up --public HOST:PORT", or else with its agent's --advertise-wan, and invites you again.`
   return `Cannot reach ${inviter} at ${detail}\nThen repeat this command.${hasReason(error, 'egress-proxy') || hasReason(error, 'clock') ? '' : ifWrong}`
 }

@@ -16,7 +16,7 @@ import { printNotes } from '../../known-names.ts'
 
 export const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
 
-export async function listImports({ client, flags, args, context }: AgentCall<{ format: string }>): Promise<void> {
+export async function listImports({ client, flags, args, context, sameAgent }: AgentCall<{ format: string }>): Promise<void> {
   const all = await doing('listing imports', client.json('GET', importsPath))
   const wanted = args.flatMap(each => each.split(',')).map(each => nameKey(each).split('@'))
   const rows = all.filter(
@@ -26,7 +26,7 @@ export async function listImports({ client, flags, args, context }: AgentCall<{ 
   if (rows.length === 0)
     return say(
       context,
-      `No imports${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus import SERVICE@PEER --for SERVICE`,
+      `No imports${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus import SERVICE@PEER --for SERVICE${sameAgent}`,
     )
   const cells = rows.map(row => [
     `${row.Service}@${row.Peer}`,

@@ -16,10 +16,11 @@ import { pagesText } from '../../../mesh/match/allowed-origin.ts'
 import { coversService, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
 import { sidecarId } from '../../../mesh/names/service-name.ts'
 import type { ImportTarget } from '../../../mesh/sharing/import-items.ts'
+import type { AgentCall } from '../../command.ts'
 import { readImportEntries } from './import-requests.ts'
 
 /** Throws if an import or a port of the agent's host still admits web pages to one of the services. */
-export async function demandNoOrigins(client: AgentClient, targets: readonly ImportTarget[]): Promise<void> {
+export async function demandNoOrigins({ client, sameAgent }: AgentCall, targets: readonly ImportTarget[]): Promise<void> {
   const [entries, ports] = await Promise.all([readImportEntries(client), portsOfHost(client)])
   const staying = targets.flatMap(({ peer, services }) => [
     ...services.flatMap(service => ofImports(entries, peer, service)),
@@ -27,7 +28,8 @@ export async function demandNoOrigins(client: AgentClient, targets: readonly Imp
       .filter(port => [port.destinationPeer, '*'].includes(peer) && services.some(each => coversService(each, port.destinationName)))
       .flatMap(ofPort),
   ])
-  if (staying.length > 0) throw new UserError(['Web pages are still admitted:', ...new Set(staying)].join('\n  '))
+  if (staying.length > 0)
+    throw new UserError(['Web pages are still admitted:', ...Array.from(new Set(staying), line => line + sameAgent)].join('\n  '))
 }
 
 function ofImports(entries: readonly ImportedServices[], peer: string, service: string): string[] {

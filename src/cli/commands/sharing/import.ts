@@ -100,7 +100,7 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
   for (const { peer, services } of ofPeers) printNotes(context, await unsharedNotes(client, peer, services))
   if (!flags.dryRun && (flags.for ?? flags.host ?? flags.listen)) await reportNames(call, targets)
   if (flags.allowOrigin?.length !== 0 || flags.dryRun) return
-  await demandNoOrigins(client, targets)
+  await demandNoOrigins(call, targets)
   if (!isEnforced) throw new UserError(unconfirmedText)
 }
 
@@ -108,6 +108,6 @@ async function addImports(call: AgentCall<ImportFlags>): Promise<void> {
 async function storeImports(call: AgentCall<ImportFlags>, ifUnchanged: string): Promise<boolean> {
   const { flags } = call
   const result = await requestImports(call, 'PUT', { AllowedOrigins: flags.allowOrigin, AllPeers: flags.allPeers })
-  printImportResult(call, result, `${ifUnchanged}. To see the imports: isthmus import`)
+  printImportResult(call, result, `${ifUnchanged}. To see the imports: isthmus import${call.sameAgent}`)
   return result.Access?.IsEnforced !== false
 }

@@ -28,7 +28,7 @@ import type { CliContext } from '../../context.ts'
 import { hostOperation } from '../../host-operation.ts'
 import { KnownNames, printNotes } from '../../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../../quota-flags.ts'
-import { errorWithFlags, withFlags } from '../../with-flags.ts'
+import { withFlags } from '../../with-flags.ts'
 import { type AppFlags, appFields, registerRemoveApp, suggestedPort } from './share-app.ts'
 import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
@@ -84,8 +84,7 @@ export function registerShare(program: Command, context: CliContext): void {
     const result = await change(call, 'PUT', { ...terms, Limits, ...app }).catch((error: unknown) => {
       const { message = '', command } = responseOf(error) ?? {}
       // Without --app, the advised command would renew the share at the app's former address.
-      if (app && command) throw new UserError(withRepetition(message, command))
-      throw app ? error : errorWithFlags(error, call)
+      throw app && command ? new UserError(withRepetition(message, command)) : error
     })
     const known = new KnownNames(call.client)
     printNotes(context, [
@@ -187,7 +186,8 @@ async function change(call: AgentCall<Flags>, method: 'PUT' | 'DELETE', more: ob
   const { Diff, Warnings, Commands } = result
   if (format === 'json') say(context, JSON.stringify(result))
   else if (Diff.length > 0) say(context, [...Diff, ...(flags.dryRun ? ['Dry run: nothing was changed.'] : [])].join('\n'))
-  else if (method === 'PUT') say(context, 'Already shared on these terms. To see them: isthmus share. To discard them, add --replace.')
+  else if (method === 'PUT')
+    say(context, `Already shared on these terms. To see them: isthmus share${call.sameAgent}. To discard them, add --replace.`)
   if (format !== 'json') for (const url of result.URLs ?? []) say(context, `URL: ${url}`)
   for (const warning of Warnings) context.stderr.write(`Warning: ${withFlags(withCommands(warning, Commands), call)}\n`)
   if (result.Access) printAccess(call, [result.Access])
@@ -234,7 +234,7 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
   if (rows.length === 0)
     return say(
       context,
-      `No shares${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus share SERVICE --with SERVICE@PEER`,
+      `No shares${args.length > 0 ? ` of ${args.join(', ')}` : ''}. To add one: isthmus share SERVICE --with SERVICE@PEER${sameAgent}`,
     )
   const cells = rows.map(row => [
     row.Service,

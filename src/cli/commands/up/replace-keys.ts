@@ -48,7 +48,7 @@ export function registerReplaceKeys(program: Command, context: CliContext): void
       const client = host?.client() ?? call.client
       const others = await client.json('GET', '/v1/acl/tokens').catch(() => [])
       const result = await doing('replacing the keys', client.json('POST', replaceKeysPath, { body: { DryRun: flags.dryRun } }))
-      say(context, resultLines(result).join('\n'))
+      say(context, resultLines(result, call.sameAgent).join('\n'))
       if (!result.Access) return
       // A host of `up` has the anonymous token, the management token and those of its proxies.
       if (others.length > (host ? 2 + Object.keys(accessors).length : 0)) result.Access.Open.push(host ? otherTokens : allTokens)
@@ -67,7 +67,7 @@ const allTokens = {
   ...adviceFields(advised`Replace them: ${isthmus`acl token list`}, and ${isthmus`operator key rotate`}`),
 }
 
-function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
+function resultLines({ Inviters, Absent }: KeyReplacement, sameAgent: string): string[] {
   if (Absent)
     return [
       ...Inviters.map(({ Name }) => `Would need a new invitation from ${Name}.`),
@@ -87,7 +87,7 @@ function resultLines({ Inviters, Absent }: KeyReplacement): string[] {
       : [
           `This host needs a new invitation from ${listedOnce(Inviters.map(each => each.Name))}. If you have none, ask for: isthmus invite YOUR_NAME --new-keys`,
           'An inviter whose release lacks that flag uses --renew, which cuts the copy off only when you accept.',
-          'Next: isthmus accept FILE --renew',
+          `Next: isthmus accept FILE --renew${sameAgent}`,
         ]),
   ]
 }

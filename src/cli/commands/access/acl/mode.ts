@@ -20,7 +20,7 @@ export function registerAclMode(acl: Command, context: CliContext): void {
     'mode',
     'Show or change whether ACLs are off, reported or enforced',
     context,
-    async ({ client, args, flags }) => {
+    async ({ client, args, flags, sameAgent }) => {
       const format = checkFormat(flags.format)
       const [wanted] = args
       if (wanted !== undefined && !Object.hasOwn(meanings, wanted))
@@ -31,7 +31,7 @@ export function registerAclMode(acl: Command, context: CliContext): void {
         ? doing('reading the ACL mode', client.json('GET', '/v1/acl/mode'))
         : doing('changing the ACL mode', client.json('PUT', '/v1/acl/mode', { body: { Mode: wanted } })))
       show(context, format, found, modeText)
-      if (before?.Mode === 'report') context.stderr.write(refusedProxiesText(before, Date.now()))
+      if (before?.Mode === 'report') context.stderr.write(refusedProxiesText(before, Date.now(), sameAgent))
     },
   )
   withFormat(mode).argument('[mode]', 'off, report or enforce')
@@ -41,13 +41,13 @@ export function registerAclMode(acl: Command, context: CliContext): void {
     'report',
     'Show what ACLs deny, or would deny',
     context,
-    async ({ client, flags }) => {
+    async ({ client, flags, sameAgent }) => {
       const format = checkFormat(flags.format)
       const { since } = flags
       const all = await doing('reading the ACL report', client.json('GET', '/v1/acl/report'))
       const nowMs = Date.now()
       const found = since === undefined ? all : reportSince(all, nowMs - since)
-      show(context, format, found, view => reportText(view, nowMs, since))
+      show(context, format, found, view => reportText(view, nowMs, since, sameAgent))
     },
   )
   withFormat(report).option('--since <duration>', 'only what was denied within this time, such as 10m', durationMs)

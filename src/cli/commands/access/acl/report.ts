@@ -25,14 +25,17 @@ export function reportText(
   { Mode, DefaultPolicy, Tokens, CallsWithoutIntention: calls }: AclReport,
   nowMs: number,
   withinMs?: number,
+  sameAgent = '',
 ): string {
-  if (Mode === 'off') return 'ACLs are off, and nothing is recorded; to begin: isthmus acl mode report'
+  if (Mode === 'off') return `ACLs are off, and nothing is recorded; to begin: isthmus acl mode report${sameAgent}`
   const verb = Mode === 'enforce' ? 'were denied' : 'would be denied'
   const heading =
     Mode === 'enforce'
       ? 'Calls that no intention allows were denied; to allow them:'
       : 'Calls that only the default intention allows; to keep them:'
-  const commands = calls.map(({ Source, Destination }) => `  isthmus intention create ${shellWord(Source)} ${shellWord(Destination)}`)
+  const commands = calls.map(
+    ({ Source, Destination }) => `  isthmus intention create ${shellWord(Source)} ${shellWord(Destination)}${sameAgent}`,
+  )
   const when = withinMs === undefined ? `since the mode is ${Mode}, or it is allowed by now` : `within the last ${ageText(withinMs)}`
   const parts = [
     ...(DefaultPolicy === 'allow' ? [openText] : []),
@@ -48,13 +51,13 @@ export function reportText(
 const runningMs = 90_000
 
 /** Returns a warning about the proxies that their agent refuses once ACLs are enforced, or '' if there are none. */
-export function refusedProxiesText(report: AclReport, nowMs: number): string {
+export function refusedProxiesText(report: AclReport, nowMs: number, sameAgent = ''): string {
   const denials = reportSince(report, nowMs - runningMs).Tokens.flatMap(({ Denials }) => Denials)
   const isRefusal = ({ Request, Resource, Access }: DenialJson) =>
     Request.includes(snapshotPath) && (Resource === 'token' || Access === 'write')
   const proxies = [...new Set(denials.filter(isRefusal).map(({ From }) => From))]
   if (proxies.length === 0) return ''
-  return `Warning: these ran without a sufficient token within the last ${ageText(runningMs)}: ${proxies.join(', ')}. A proxy that is refused fails when its certificate expires, and an Envoy or a mesh gateway also ignores changes of access until then. Give them tokens, or go back: isthmus acl mode report\n`
+  return `Warning: these ran without a sufficient token within the last ${ageText(runningMs)}: ${proxies.join(', ')}. A proxy that is refused fails when its certificate expires, and an Envoy or a mesh gateway also ignores changes of access until then. Give them tokens, or go back: isthmus acl mode report${sameAgent}\n`
 }
 
 const snapshotPath = '/v1/internal/isthmus/snapshot'

@@ -1,5 +1,6 @@
 /** Warns on standard error that a new intention for a local caller does not apply to a peer's service with the same name. */
 import { shellWord } from '../../../../lib/text/shell-word.ts'
+import { shareCommand } from '../../../../mesh/explain/entry-with-source.ts'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { apiPath } from '../../../../api-client/api-path.ts'
 import type { EntryJson } from '../../../../wire/api/config.ts'
@@ -19,7 +20,7 @@ export async function warnAboutPeerCallers({ client, context, sameAgent }: Agent
   if (peers.size === 0) return
   const named = `${source}@${peers.size === 1 ? [...peers][0] : 'PEER'}`
   context.stderr.write(
-    `This does not apply to ${named}, a service of a peer. For the entry that allows it: isthmus intention create -allow ${shellWord(named)} ${shellWord(destination)}${sameAgent}\n`,
+    `This does not apply to ${named}, a service of a peer. To allow it: ${shareCommand('allow', named, destination)}${sameAgent}\n`,
   )
 }
 
@@ -46,7 +47,7 @@ export async function warnAboutPeerNamesakes(
     if (!Peer) continue
     const named = `${Name}@${Peer}`
     context.stderr.write(
-      `This does not apply to ${named}, a service of a peer, which is still allowed to call ${destination}. For the entry that denies it: isthmus intention create -deny ${shellWord(named)} ${shellWord(destination)}${sameAgent}\n`,
+      `This does not apply to ${named}, a service of a peer, which is still allowed to call ${destination}. To deny it: ${shareCommand('deny', named, destination)}${sameAgent}\n`,
     )
   }
 }

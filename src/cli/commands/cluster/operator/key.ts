@@ -8,6 +8,7 @@ import { addNewKey, addToKeyFile, formatKeys, keyFileOf, readKeyFile, type Clust
 import { replaceFile } from '../../../../lib/host/replace-file.ts'
 import { messageOf } from '../../../../lib/errors.ts'
 import type { AgentClient } from '../../../../api-client/client.ts'
+import { shellWord } from '../../../../lib/text/shell-word.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { keysInFile, keysOfAgent } from '../../../cluster-key.ts'
 import { agentCommand, say, type AgentCall } from '../../../command.ts'
@@ -54,7 +55,8 @@ async function rotate(call: AgentCall<KeyFlags>, context: CliContext): Promise<v
   const sealed = call.flags.dataDir === undefined ? await sealNow(call.client, id) : later
   say(context, `The cluster key is ${id} now; ${sealed}`)
   say(context, `Snapshots without a key that were saved before need ${former!.id}, which stays in ${file}`)
-  say(context, 'Keep a copy of the new one: isthmus operator key export FILE')
+  const sameAgent = call.flags.dataDir === undefined ? call.sameAgent : ` --data-dir ${shellWord(call.flags.dataDir)}`
+  say(context, `Keep a copy of the new one: isthmus operator key export FILE${sameAgent}`)
 }
 
 /**

@@ -11,7 +11,6 @@ import { printAccess, printRemoval, printWarnings } from '../../../access-report
 import { agentCommand, checkFormat, collectTexts, commaSeparated, say, table, withFormat, type AgentCall } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
 import { printNotes } from '../../../known-names.ts'
-import { errorWithFlags } from '../../../with-flags.ts'
 import { editedCredentials, type CredentialFlags } from './credentials.ts'
 import { printInstructions } from './instructions.ts'
 import { configure, readGuest, readGuests, type SettingsFlags } from './settings.ts'
@@ -26,11 +25,7 @@ const notEnforced =
 export function registerGuest(program: Command, context: CliContext): void {
   const guest = program.command('guest').description('Let partners without a mesh call shared services with client certificates')
   const command = <F extends object>(name: string, description: string, action: (call: AgentCall<F>) => Promise<void>) =>
-    agentCommand<F>(guest, name, description, context, call =>
-      action(call).catch((error: unknown) => {
-        throw errorWithFlags(error, call)
-      }),
-    )
+    agentCommand<F>(guest, name, description, context, action)
   const withCredentials = (each: Command) =>
     withFormat(each)
       .argument(...nameArgument)
@@ -89,7 +84,7 @@ async function update(call: AgentCall<Flags>): Promise<void> {
   const { Guest } = await write(call, guest.Name, await editedCredentials(guest, call), guest.ModifyIndex)
   const gone = guest.Callers.filter(({ Name }) => !Guest.Callers.some(each => each.Name === Name))
   const note = ({ Name }: { Name: string }) =>
-    `shares with ${Name}@${guest.Name} stay, and apply to the next caller of that name; to end them: isthmus unshare --with ${Name}@${guest.Name}`
+    `shares with ${Name}@${guest.Name} stay, and apply to the next caller of that name; to end them: isthmus unshare --with ${Name}@${guest.Name}${call.sameAgent}`
   printNotes(call.context, gone.map(note))
 }
 
@@ -104,10 +99,10 @@ async function write(call: AgentCall<Flags>, name: string, body: object, cas: nu
   return result
 }
 
-async function list({ client, context, flags }: AgentCall<Flags>): Promise<void> {
+async function list({ client, context, flags, sameAgent }: AgentCall<Flags>): Promise<void> {
   const all = await readGuests(client)
   if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(all))
-  if (all.Guests.length === 0) return say(context, 'No guests. To add one: isthmus guest create NAME --caller CALLER=@FILE')
+  if (all.Guests.length === 0) return say(context, `No guests. To add one: isthmus guest create NAME --caller CALLER=@FILE${sameAgent}`)
   const rows = all.Guests.map(({ Name, Callers, CAs, URLs }) => [
     Name,
     Callers.map(each => each.Name).join(', ') || '-',

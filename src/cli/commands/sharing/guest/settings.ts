@@ -60,7 +60,8 @@ export async function configure(call: AgentCall<SettingsFlags>, isQuiet = false)
   if (isQuiet) return
   if (former) await demandConfirmation(call, former)
   const now = await readGuests(client)
-  if (now.Domain === '') return say(context, 'Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN')
+  if (now.Domain === '')
+    return say(context, `Guests have no domain yet. Set it with: isthmus guest configure --domain DOMAIN${call.sameAgent}`)
   say(context, `Domain:       ${now.Domain}\nDNS record:   *.${now.Domain} must lead to ${now.Gateways.join(', ') || 'the mesh gateways'}`)
   say(context, `Certificate:  ${now.Certificate ? `file-system-certificate/${now.Certificate}` : "issued by the cluster's CA"}`)
 }

@@ -2,7 +2,7 @@
  * POST /v1/isthmus/invitations: a peering token that expires, and that passes on the access of a used name only on request. The other
  * routes record what the operator knows about the partner that has accepted it.
  */
-import { advised, isthmus, addWarnings } from '../../../../../lib/text/advice.ts'
+import { advised, isthmus, isthmusThere, addWarnings } from '../../../../../lib/text/advice.ts'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { noAddress } from '../../../../../lib/net/address.ts'
 import { isHostOfUp } from '../../../../../mesh/catalog/single-host.ts'
@@ -19,6 +19,7 @@ import {
 } from '../../../../../wire/sharing/invitation.ts'
 import { wanAddress } from '../../../../../mesh/catalog/service.ts'
 import { currentActor } from '../../../../lib/actor.ts'
+import { isDialer } from '../../../../mesh/peering/peer-streams.ts'
 import { tokenNotes } from '../../../../mesh/peering/ways.ts'
 import { reportAccess } from '../../../../operations/access/report.ts'
 import { badRequest } from '../../errors.ts'
@@ -50,6 +51,11 @@ async function invite(call: Call) {
     throw new MeshError('unavailable', 'the gateway of this host is starting or stopped. Try again in a moment, or run: isthmus up')
   if (gateways.length > 0 && gateways.every(each => wanAddress(each).address === noAddress))
     throw badRequest('no partner can reach this cluster. Let the partner invite you, or open a port: isthmus up --public HOST:PORT')
+  const current = call.unfiltered.peering(peerName).value
+  if (current && isDialer(current))
+    throw badRequest(
+      advised`${peerName} has invited this cluster, so only it can renew the peering. For another partner, choose another name. For the same one, ask it for "${isthmusThere`invite YOUR_NAME --renew`}", and then run: ${isthmus`accept FILE --name ${peerName} --renew`}`,
+    )
   const use = renew || newKeys ? undefined : formerUse(call, peerName)
   if (use)
     throw new MeshError(
@@ -65,7 +71,6 @@ async function invite(call: Call) {
       `no keys of ${peerName} are on record, so none can be refused. Check the name, or leave out --new-keys and ask the partner to run: isthmus replace-keys`,
     )
   const refusesKeys = newKeys || known?.copy !== undefined
-  const current = call.unfiltered.peering(peerName).value
   // A peering that began with a plain token has no expected name yet. It gets the name that its cluster has stated so far.
   const expected = current?.meta?.[partnerMeta.callsItself] ?? ((current && !current.hold && statedName(current)) || peerName)
   const meta = { ...current?.meta, [partnerMeta.callsItself]: expected }

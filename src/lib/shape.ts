@@ -8,6 +8,7 @@
  */
 import * as z from 'zod'
 import { formatDuration, parseDuration } from './duration.ts'
+import { fold } from './text/field.ts'
 import type { Wire } from './wire-form.ts'
 
 const acronymList = [
@@ -102,6 +103,8 @@ export interface WireMeta {
   keepsZero?: boolean
   /** Stored and sent between agents, but neither shown nor accepted by the API. */
   internal?: boolean
+  /** Returns the schema of an untyped value whose own contents choose it, such as a config entry's kind. Only `withTypedText` asks. */
+  schemaOf?: (value: unknown) => z.core.$ZodType | undefined
 }
 
 const codecs = new WeakMap<z.core.$ZodType, Codec>()
@@ -162,7 +165,7 @@ function wirePath(schema: z.core.$ZodType, path: readonly PropertyKey[]): string
 }
 
 /** Removes optional, nullable, default and similar wrappers. */
-function unwrapped(schema: z.core.$ZodType): z.core.$ZodType {
+export function unwrapped(schema: z.core.$ZodType): z.core.$ZodType {
   if (isWrapper(schema)) return unwrapped(schema.def.innerType)
   if (schema instanceof z.ZodLazy) return unwrapped(schema.def.getter())
   return schema instanceof z.ZodPipe ? unwrapped(schema.def.in) : schema
@@ -306,6 +309,16 @@ export function publicMembers(schema: z.ZodObject): [string, z.core.$ZodType][] 
   return Object.entries(schema.shape as Record<string, z.core.$ZodType>).filter(([, type]) => !metaOf(type).internal)
 }
 
+/** Returns the schemas of an object's members by their folded JSON names and aliases. */
+export function memberSchemas(schema: z.ZodObject): Map<string, z.core.$ZodType> {
+  return new Map(
+    publicMembers(schema).flatMap(([key, type]) => {
+      const { wire = key, aliases = [] } = metaOf(type)
+      return [wire, ...aliases].map(name => [fold(name), type] as const)
+    }),
+  )
+}
+
 function objectCodec(schema: z.ZodObject): Codec {
   const members = publicMembers(schema).map(([key, type]) => {
     const meta = metaOf(type)
@@ -350,10 +363,6 @@ function objectCodec(schema: z.ZodObject): Codec {
       return out
     },
   }
-}
-
-function fold(name: string): string {
-  return name.toLowerCase().replaceAll('_', '')
 }
 
 /** True for a JSON object; false for lists and null. */

@@ -4,7 +4,8 @@
  */
 import { createSocket } from 'node:dgram'
 import { createServer } from 'node:net'
-import { field, parseDocument } from '../lib/text/document.ts'
+import { parseDocument } from '../lib/text/document.ts'
+import { field } from '../lib/text/field.ts'
 import { UserError } from '../lib/user-error.ts'
 import { readText, type UserStreams } from '../lib/host/user-input.ts'
 import { expandSidecar } from '../mesh/catalog/sidecar-service.ts'
@@ -12,7 +13,7 @@ import { hostPort, type HostPort } from '../lib/net/address.ts'
 import { decode, encode } from '../lib/shape.ts'
 import type { CheckDefinition } from '../mesh/catalog/check.ts'
 import { checkNodeService, checkServiceDefinition, definedChecks, nodeServiceOf, type ScriptSource } from '../mesh/catalog/registration.ts'
-import { FileService, isTypical, type ServiceDefinition } from '../mesh/catalog/service.ts'
+import { FileService, isTypical, ServiceFile, type ServiceDefinition } from '../mesh/catalog/service.ts'
 import { sidecarId } from '../mesh/names/service-name.ts'
 import type { CheckedService } from './node-checks.ts'
 import { asksNothing, describeIssue } from '../mesh/config/newer-features.ts'
@@ -169,7 +170,7 @@ export async function definitionsOf(
 ): Promise<Definition[]> {
   const found: Definition[] = []
   for (const file of files) {
-    const document = parseDocument(await readText(file, context), file)
+    const document = parseDocument(await readText(file, context), file, ServiceFile)
     const one = field(document, 'service')
     const many = field(document, 'services')
     // In HCL, a single block gives a map and several give a list.

@@ -1,16 +1,24 @@
 /** Reads agent settings from the environment. ISTHMUS_AGENT_<KEY> sets a scalar, and nested keys are joined by one underscore. */
 import { parseYaml } from '../../lib/text/yaml-on-demand.ts'
+import { withTypedText, type Readings } from '../../lib/typed-text.ts'
+import { FileConfig } from './schema.ts'
+import { UnservedConfig } from './unserved.ts'
 
 const environmentPrefix = 'ISTHMUS_AGENT_'
 /** Variables whose value is a comma-separated list of addresses. */
 const lists: ReadonlySet<string> = new Set(['RETRY_JOIN', 'START_JOIN', 'RECURSORS', 'STORE_ETCD_ENDPOINTS'])
-/** Variables that are not parsed as YAML, so that a password of digits stays a string. */
+/** Variables that are not parsed as YAML, so that a password may have any characters. */
 const texts: ReadonlySet<string> = new Set(['STORE_ETCD_USERNAME', 'STORE_ETCD_PASSWORD'])
 /** Configuration blocks whose keys can be set through the environment. */
 const blocks = [['PORTS'], ['ADDRESSES'], ['PEERING'], ['CONNECT'], ['DNS_CONFIG'], ['HTTP_CONFIG'], ['STORE', 'ETCD']]
 
-/** Values are parsed as YAML, so `true` becomes a boolean and `8500` a number. */
+/** Values are parsed as YAML, so `true` becomes a boolean and `8500` a number, unless the setting is text. */
 export function environmentFragment(env: Record<string, string | undefined>): Record<string, unknown> {
+  const readings = { value: fragmentOf(env, 'value'), texts: fragmentOf(env, 'texts') }
+  return withTypedText(readings, FileConfig, UnservedConfig) as Record<string, unknown>
+}
+
+function fragmentOf(env: Record<string, string | undefined>, reading: keyof Readings): Record<string, unknown> {
   const fragment: Record<string, unknown> = {}
   for (const [name, text] of Object.entries(env)) {
     if (!name.startsWith(environmentPrefix) || text === undefined || isServiceLink(name, env)) continue
@@ -23,7 +31,7 @@ export function environmentFragment(env: Record<string, string | undefined>): Re
       ? text.split(/[\s,]+/).filter(Boolean)
       : texts.has(key)
         ? text
-        : valueOf(text)
+        : valueOf(text, reading)
   }
   return fragment
 }
@@ -38,9 +46,9 @@ function isServiceLink(name: string, env: Record<string, string | undefined>): b
 }
 
 /** A value that is not valid YAML, such as `@FILE`, is used as a plain string. */
-function valueOf(text: string): unknown {
+function valueOf(text: string, reading: keyof Readings): unknown {
   try {
-    return parseYaml(text)
+    return parseYaml(text)[0]?.[reading] ?? null
   } catch {
     return text
   }

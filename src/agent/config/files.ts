@@ -7,7 +7,10 @@ import { duplicateKeys } from '../../lib/text/json-keys.ts'
 import { isObject } from '../../lib/shape.ts'
 import { decodeText } from '../../lib/text/text-file.ts'
 import { parseYaml } from '../../lib/text/yaml-on-demand.ts'
-import { isForeign } from './foreign-files.ts'
+import { withTypedText } from '../../lib/typed-text.ts'
+import { isForeignYaml } from './foreign-files.ts'
+import { FileConfig } from './schema.ts'
+import { UnservedConfig } from './unserved.ts'
 import { formatOf, type ConfigFormat } from '../../lib/text/document-format.ts'
 
 export interface ConfigFile {
@@ -27,11 +30,10 @@ export function readConfigPath(path: string, format: ConfigFormat | undefined, w
       const file = join(path, name)
       // Follows links: in a directory that is mounted into a container, files may be links into a hidden directory.
       if (!statSync(file, { throwIfNoEntry: false })?.isFile()) continue
-      if (format ?? namedFormat(name)) {
-        const found = readConfigFile(file, format)
-        if (namedFormat(name) !== 'yaml' || !isForeign(found.value)) read.push(found)
-        else warnings.push(`${file} is not read: it has no key of an agent's configuration`)
-      } else warnings.push(`${file} is not read: its name ends neither in .hcl nor in .json, .yaml or .yml`)
+      if (namedFormat(name) === 'yaml' && isForeignYaml(decodeText(readFileSync(file), file)))
+        warnings.push(`${file} is not read: it has no key of an agent's configuration`)
+      else if (format ?? namedFormat(name)) read.push(readConfigFile(file, format))
+      else warnings.push(`${file} is not read: its name ends neither in .hcl nor in .json, .yaml or .yml`)
     }
     return read
   } catch (error) {
@@ -67,7 +69,7 @@ export function parseConfigFile(text: string, path: string, format: ConfigFormat
     value = parsed.value
   } else {
     try {
-      value = format === 'yaml' ? parseYaml(text) : JSON.parse(text)
+      value = format === 'yaml' ? yamlSettings(text) : JSON.parse(text)
     } catch (error) {
       if (format === 'hcl' && /^\{\s*[A-Za-z_][\w-]*\s*[={]/.test(text.trimStart())) {
         throw failed('HCL has no braces around the whole file: leave out the first and the last one', error)
@@ -83,6 +85,12 @@ export function parseConfigFile(text: string, path: string, format: ConfigFormat
       throw failed(`line ${line}: ${key} is defined twice; put all of them in one list, ${key.replace(/s?$/, 's')}`)
   }
   return { path, value, text }
+}
+
+function yamlSettings(text: string): unknown {
+  const [first, second] = parseYaml(text)
+  if (second) throw new Error('write one YAML document, without "---" between its keys')
+  return first && withTypedText(first, FileConfig, UnservedConfig)
 }
 
 /** Returns the 1-based line of a key. Returns undefined if the word occurs more than once, or if the text has only one line. */

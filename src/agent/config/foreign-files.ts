@@ -3,6 +3,7 @@
  * there.
  */
 import { isObject } from '../../lib/shape.ts'
+import { loadYaml } from '../../lib/text/yaml-on-demand.ts'
 import { memberOf } from './split-unsupported.ts'
 import { nearKeyHint } from './key-hints.ts'
 import { FileConfig } from './schema.ts'
@@ -14,7 +15,11 @@ const schemas = [FileConfig, UnservedConfig]
  * Whether the file belongs to another program, because none of its top-level keys can be meant for an agent. A single agent key makes it an
  * agent's file, whose mistakes are errors.
  */
-export function isForeign(settings: Record<string, unknown>): boolean {
+export function isForeignYaml(text: string): boolean {
+  // `parseYaml` would refuse the tags that other programs define, such as `!reset` in a Compose file.
+  const document = loadYaml().parseDocument(text)
+  const settings: unknown = document.errors.length === 0 && document.toJS()
+  if (!isObject(settings)) return false
   const keys = Object.keys(settings)
   return keys.length > 0 && keys.every(key => isForeignKey(key, settings[key]))
 }

@@ -9,6 +9,7 @@ import { logLevel } from '../../lib/log.ts'
 import { duration } from '../../lib/shape.ts'
 import { CheckDefinition } from '../../mesh/catalog/check.ts'
 import { FileService } from '../../mesh/catalog/service.ts'
+import { EntryDocument } from '../../mesh/validation/entry-document.ts'
 import { AclConfig } from './acl-settings.ts'
 import { joinKeys } from './join-keys.ts'
 import { ofServers } from './noted.ts'
@@ -157,7 +158,7 @@ export const FileConfig = z.object({
   services: z.array(FileService).default([]),
   check: FileCheck.optional(),
   checks: z.array(FileCheck).default([]),
-  configEntries: z.object({ bootstrap: ofServers(z.array(z.record(z.string(), z.unknown())).default([])) }).prefault({}),
+  configEntries: z.object({ bootstrap: ofServers(z.array(EntryDocument).default([])) }).prefault({}),
   checkUpdateIntervalMs: duration('check_update_interval').default(300_000),
   httpConfig: z
     .object({

@@ -1,34 +1,45 @@
 /** Parses documents in HCL, JSON or YAML into a map of keys. */
+import type * as z from 'zod'
 import { formatOf } from './document-format.ts'
-import { messageOf } from '../errors.ts'
+import { MeshError, messageOf } from '../errors.ts'
+import { isObject } from '../shape.ts'
+import { withTypedText } from '../typed-text.ts'
 import { parseHcl } from './hcl.ts'
 import { UserError } from '../user-error.ts'
 import { parseYaml } from './yaml-on-demand.ts'
 
-/** Parses a document. `name` is the name of its file, or `-` for standard input. */
-export function parseDocument(text: string, name: string): Record<string, unknown> {
-  const where = name === '-' ? 'standard input' : name
+type Document = Record<string, unknown>
+
+/**
+ * Parses the documents of a file; only YAML can have several. `name` is the name of the file, or `-` for standard input. `schema` says
+ * which values of YAML are text, and checks nothing.
+ */
+export function parseDocuments(text: string, name: string, schema: z.ZodType): Document[] {
+  const where = placeOf(name)
   const format = formatOf(text)
   if (format === 'hcl' || (format !== 'json' && /\.hcl$/i.test(name))) {
     const parsed = parseHcl(text)
     if (!parsed.ok) throw new UserError(`Failed to parse ${where}: ${parsed.message}`)
-    return parsed.value
+    return [parsed.value]
   }
-  let value: unknown
+  let values: unknown[]
   try {
-    value = format === 'json' ? JSON.parse(text) : parseYaml(text)
+    values = format === 'json' ? [JSON.parse(text)] : parseYaml(text).map(each => withTypedText(each, schema))
   } catch (error) {
-    throw new UserError(`${where} is neither HCL nor JSON nor YAML: ${messageOf(error)}`, 1, { cause: error })
+    const fault = error instanceof MeshError ? `Failed to parse ${where}` : `${where} is neither HCL nor JSON nor YAML`
+    throw new UserError(`${fault}: ${messageOf(error)}`, 1, { cause: error })
   }
-  if (typeof value !== 'object' || value === null || Array.isArray(value)) {
-    throw new UserError(`${where} must contain a map of keys in HCL, JSON or YAML`)
-  }
-  return value as Record<string, unknown>
+  if (values.length === 0 || !values.every(isObject)) throw new UserError(`${where} must contain a map of keys in HCL, JSON or YAML`)
+  return values
 }
 
-/** The value of a key in any of Consul's spellings, such as `Kind` and `kind`. */
-export function field(document: Record<string, unknown>, name: string): unknown {
-  const fold = (text: string) => text.toLowerCase().replaceAll('_', '')
-  const key = Object.keys(document).find(each => fold(each) === fold(name))
-  return key === undefined ? undefined : document[key]
+/** Like `parseDocuments`, for a file that must have one document. */
+export function parseDocument(text: string, name: string, schema: z.ZodType): Document {
+  const [first, second] = parseDocuments(text, name, schema)
+  if (second) throw new UserError(`${placeOf(name)} has several YAML documents, and this command reads one; put each in a file of its own`)
+  return first!
+}
+
+function placeOf(name: string): string {
+  return name === '-' ? 'standard input' : name
 }

@@ -163,6 +163,9 @@ export const FileService = ServiceDefinition.extend({
 })
 export type FileService = z.infer<typeof FileService>
 
+/** The keys of a file that define services. */
+export const ServiceFile = z.object({ service: FileService, services: z.array(FileService) })
+
 /** True for ordinary services; false for proxies and gateways. */
 export function isTypical(kind: string | undefined): boolean {
   return kind === undefined || kind === ''

@@ -10,6 +10,7 @@ import { byteString } from '../match/path.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
 import { parseServiceName, type ServiceName } from './why-report.ts'
 import { shown } from '../names/service-name.ts'
+import { EntryDocument } from '../validation/entry-document.ts'
 
 export const caseLimits = { cases: 10_000 } as const
 
@@ -43,13 +44,13 @@ const Case = z.strictObject({
 })
 export type IntentionCase = z.infer<typeof Case>
 
-const CaseFile = z.strictObject({
+export const CaseFile = z.strictObject({
   datacenter: z.string().default('dc1'),
   /** The partition that `entries` belong to. */
   partition: z.string().optional(),
   default: z.enum(['allow', 'deny']).optional(),
   /** Config entries to test. If given, no agent is asked. */
-  entries: z.array(z.record(z.string(), z.unknown())).optional(),
+  entries: z.array(EntryDocument).optional(),
   cases: z.array(Case).min(1).max(caseLimits.cases),
 })
 export type CaseFile = z.infer<typeof CaseFile>

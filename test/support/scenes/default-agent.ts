@@ -33,6 +33,6 @@ export async function startDefaultAgent(t: Test, name: string, hcl = '', home = 
       return stdout.trim()
     },
     /** Calls the API with the management token that the commands find. */
-    api: (method: 'PUT' | 'POST', path: string, body: object) => new AgentClient({}, { env }).request(method, path, { body }),
+    api: (method: string, path: string, body?: object) => new AgentClient({}, { env }).request(method, path, { body }),
   }
 }

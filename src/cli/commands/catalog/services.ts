@@ -10,7 +10,7 @@ import { FileService } from '../../../mesh/catalog/service.ts'
 import { definitionsOf, type Definition } from '../../../registration/service-file.ts'
 import { agentCommand, collectPairs, collectTexts, say, wholeNumber } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { field } from '../../../lib/text/document.ts'
+import { field } from '../../../lib/text/field.ts'
 import { registerExport } from './services-export.ts'
 import { asksNothing, describeIssue } from '../../../mesh/config/newer-features.ts'
 

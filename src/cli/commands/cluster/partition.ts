@@ -1,6 +1,7 @@
 /** `isthmus partition`: creates, shows and deletes admin partitions. Flags and output are those of `consul partition`. */
 import type { Command } from 'commander'
 import { setTimeout as delay } from 'node:timers/promises'
+import * as z from 'zod'
 import { doing } from '../../../api-client/errors.ts'
 import { UserError } from '../../../lib/user-error.ts'
 import { readText } from '../../../lib/host/user-input.ts'
@@ -9,7 +10,8 @@ import { apiPath } from '../../../api-client/api-path.ts'
 import type { AgentClient } from '../../../api-client/client.ts'
 import { agentCommand, checkFormat, say, withFormat, type AgentCall } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
-import { field, parseDocument } from '../../../lib/text/document.ts'
+import { parseDocument } from '../../../lib/text/document.ts'
+import { field } from '../../../lib/text/field.ts'
 import { warnOf } from '../../../api-client/client.ts'
 import type { PartitionJson } from '../../../wire/api/operator.ts'
 
@@ -90,7 +92,7 @@ async function change(call: AgentCall<Flags>, Name: string, Description: string 
 async function write(call: AgentCall<Flags>): Promise<void> {
   const [file] = call.args
   if (file === undefined) throw new UserError('give the file with the definition of the partition, or - for standard input')
-  const definition = parseDocument(await readText(file, call.context), file)
+  const definition = parseDocument(await readText(file, call.context), file, z.record(z.string(), z.string()))
   const [name, description = ''] = [field(definition, 'name'), field(definition, 'description')]
   // Accept the index fields, so that the output of `read --format json` is valid input.
   const unknown = Object.keys(definition).find(key => !/^(?:name|description|(?:create|modify)_?index)$/i.test(key))

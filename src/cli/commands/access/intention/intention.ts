@@ -14,7 +14,7 @@ import { apiPath } from '../../../../api-client/api-path.ts'
 import { agentCommand, type AgentCall, collectPairs, entriesByName, say, table, withFormat } from '../../../command.ts'
 import type { CliContext } from '../../../context.ts'
 import { warnOfDetached } from '../../../detached-proxies.ts'
-import { field, parseDocument } from '../../../../lib/text/document.ts'
+import { field } from '../../../../lib/text/field.ts'
 import type { IntentionJson } from '../../../../wire/api/connect.ts'
 import { hiddenRecords } from '../../../hidden-records.ts'
 import { printDefaultPolicy } from './default.ts'
@@ -161,8 +161,11 @@ async function printCreateNotes(call: AgentCall, { source, destination }: Names,
 async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: KnownNames): Promise<void> {
   const { args, flags, context } = call
   if (args.length === 0) throw new UserError('Error: command requires at least one file with -file')
+  // The schemas are imported only here, so that the other subcommands start faster.
+  const { parseDocument } = await import('../../../../lib/text/document.ts')
+  const { IntentionRequest } = await import('../../../../wire/api/connect.ts')
   const all: Record<string, unknown>[] = []
-  for (const name of args) all.push(parseDocument(await readText(name, context), name))
+  for (const name of args) all.push(parseDocument(await readText(name, context), name, IntentionRequest))
   for (const each of all) {
     const [source, destination, action] = ['SourceName', 'DestinationName', 'Action'].map<unknown>(key => field(each, key))
     if (!source || !destination || typeof source !== 'string' || typeof destination !== 'string')

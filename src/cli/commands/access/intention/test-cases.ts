@@ -2,7 +2,7 @@
 import { UserError } from '../../../../lib/user-error.ts'
 import { readText } from '../../../../lib/host/user-input.ts'
 import { EntrySet } from '../../../../mesh/validation/entry-set.ts'
-import { callOf, differences, parseCases, titleOf, type CaseFile, type IntentionCase } from '../../../../mesh/explain/intention-cases.ts'
+import { callOf, differences, parseCases, titleOf, CaseFile, type IntentionCase } from '../../../../mesh/explain/intention-cases.ts'
 import { providerResource } from '../../../../mesh/config/jwt-provider.ts'
 import { Outcomes, type Outcome } from '../../../../mesh/explain/outcome.ts'
 import { JwtVerifier } from '../../../../wire/jwt/jwt-verifier.ts'
@@ -17,7 +17,7 @@ export async function testCases(call: AgentCall<{ format: string }>): Promise<vo
   const format = checkFormat(flags.format)
   const [name, ...more] = args
   if (name === undefined || more.length > 0) throw new UserError('Missing the file with the test cases: isthmus intention test FILE')
-  const parsed = parseCases(parseDocument(await readText(name, context), name))
+  const parsed = parseCases(parseDocument(await readText(name, context), name, CaseFile))
   if (!parsed.ok) throw new UserError(`${name} has no valid test cases:\n${parsed.problems.map(each => `  ${each}`).join('\n')}`)
   const { file } = parsed
   const { entries, context: cluster } = await entriesOf(file, name, client)

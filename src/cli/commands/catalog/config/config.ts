@@ -7,12 +7,11 @@ import { apiPath } from '../../../../api-client/api-path.ts'
 import { warnOf } from '../../../../api-client/client.ts'
 import { doing } from '../../../../api-client/errors.ts'
 import { UserError } from '../../../../lib/user-error.ts'
-import { readText } from '../../../../lib/host/user-input.ts'
 import { agentCommand, say, wholeNumber } from '../../../command.ts'
 import type { ListFlags } from './list.ts'
 import type { WriteFlags } from './write.ts'
 import type { CliContext } from '../../../context.ts'
-import { field, parseDocument } from '../../../../lib/text/document.ts'
+import { field } from '../../../../lib/text/field.ts'
 import { isMissing, printNotes } from '../../../known-names.ts'
 import { warnOfDetached } from '../../../detached-proxies.ts'
 
@@ -89,8 +88,8 @@ async function which(
 ): Promise<{ kind: string; name: string; partition?: string | undefined }> {
   if (flags.filename === undefined && !flags.kind) throw new UserError('Must specify the -kind or -filename parameter')
   if (flags.filename === undefined) return kindAndName(flags)
-  const { entryName, partitionOfFile } = await import('./documents.ts')
-  const entry = parseDocument(await readText(flags.filename, context), flags.filename)
+  const { entryName, partitionOfFile, readEntry } = await import('./documents.ts')
+  const entry = await readEntry(flags.filename, context)
   const kind = field(entry, 'kind')
   if (typeof kind !== 'string') throw new UserError(`${flags.filename} does not contain a kind/Kind key at the top level`)
   return { kind, name: entryName(entry, kind), partition: partitionOfFile(entry, flags) }

@@ -4,12 +4,14 @@ import { basename, join } from 'node:path'
 import { withNextStep } from '../../../../api-client/next-steps.ts'
 import { messageOf } from '../../../../lib/errors.ts'
 import { readFile, readText } from '../../../../lib/host/user-input.ts'
-import { field, parseDocument } from '../../../../lib/text/document.ts'
+import { parseDocument, parseDocuments } from '../../../../lib/text/document.ts'
+import { field } from '../../../../lib/text/field.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
 import { listed } from '../../../../lib/text/listed.ts'
 import { decodeText } from '../../../../lib/text/text-file.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { isConfigEntryKind, parseConfigEntry } from '../../../../mesh/config/config-entry.ts'
+import { EntryDocument } from '../../../../mesh/validation/entry-document.ts'
 import { partitionOfEntry } from '../../../../mesh/config/entry-partition.ts'
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { writeAllLimits } from '../../../../wire/api/config.ts'
@@ -55,6 +57,10 @@ export async function readEntries(paths: readonly string[], context: CliContext)
     }
   }
   return found
+}
+
+export async function readEntry(file: string, context: CliContext): Promise<Document> {
+  return parseDocument(await readText(file, context), file, EntryDocument)
 }
 
 /** Lists the files of a directory and its subdirectories. It follows links, and ignores hidden names such as `.git`. */
@@ -144,13 +150,13 @@ export function entryName(entry: Document, kind: string): string {
 }
 
 /**
- * Parses one of three forms: a single document; a JSON list, as `GET /v1/config/KIND` returns; or consecutive JSON objects, as
+ * Parses one of three forms: a document, or several in YAML; a JSON list, as `GET /v1/config/KIND` returns; or consecutive JSON objects, as
  * `config read` prints in a loop.
  */
 function documentsOf(text: string, name: string): Document[] {
   if (text.trimStart().startsWith('[')) return listOf(text, name)
   const parts = text.trimStart().startsWith('{') ? text.split(/(?<=^\})\s+(?=^\{)/m) : [text]
-  return parts.map(part => parseDocument(part, name))
+  return parts.flatMap(part => parseDocuments(part, name, EntryDocument))
 }
 
 function listOf(text: string, name: string): Document[] {
@@ -160,5 +166,5 @@ function listOf(text: string, name: string): Document[] {
   } catch (error) {
     throw new UserError(`${name === '-' ? 'standard input' : name} is not a valid JSON list: ${messageOf(error)}`, 1, { cause: error })
   }
-  return (value as unknown[]).map(each => parseDocument(JSON.stringify(each), name))
+  return (value as unknown[]).flatMap(each => parseDocuments(JSON.stringify(each), name, EntryDocument))
 }

@@ -131,7 +131,6 @@ export class ClusterProcess {
   readonly #successors = new Set<number>()
   readonly #configPath: string
   readonly #program: string
-  #runsCommandsInProcess = false
 
   private constructor(datacenter: string, directory: string, ports: ClusterProcess['ports'], program: string) {
     this.#program = program
@@ -194,15 +193,10 @@ export class ClusterProcess {
     return answer
   }
 
-  /** Makes `cli` run this build's commands in the test's process, except those of `needsProcess`. That saves a start of Node for each. */
-  runCommandsInProcess(): void {
-    this.#runsCommandsInProcess = true
-  }
-
-  /** Runs a CLI command for this cluster. */
+  /** Runs a command for this cluster. Most commands of this build run in the test's process, which saves a start of Node for each. */
   async cli(...args: string[]): Promise<{ code: number; stdout: string; stderr: string }> {
     const env = { ...process.env, ISTHMUS_HTTP_ADDR: `127.0.0.1:${this.ports.http}` }
-    if (this.#runsCommandsInProcess && !needsProcess.has(args[0]!)) {
+    if (this.#program === cliPath && !needsProcess.has(args[0]!)) {
       // Other tests need not load the commands.
       const { isthmus } = await import('../cli/harness.ts')
       return within(`isthmus ${args.join(' ')} ends`, isthmus(args, { env }), startMs)

@@ -9,7 +9,6 @@ import { within } from '../../support/until.ts'
 const scene = await startGuestScene(['--workers', '2'])
 t.teardown(() => scene.stop())
 const { west, cli, must, call, file } = scene
-west.runCommandsInProcess()
 const [billing, lost] = [issue('billing'), issue('lost')]
 const status = async (as = billing) => (await call('api--acme', as)).status
 await must(`guest create acme --domain ${domain} --caller billing=@${file(billing.cert)} --caller billing=@${file(lost.cert)}`)

@@ -23,7 +23,6 @@ import { within } from '../../support/until.ts'
 const scene = await startGuestScene()
 t.teardown(() => scene.stop())
 const { west, cli, must, call, hold, file } = scene
-west.runCommandsInProcess()
 const pin = (name: string, issued: Issued) => `--caller ${name}=@${file(issued.cert)}`
 const status = async (...args: Parameters<typeof call>) => (await call(...args)).status
 const why = async (caller: string) => JSON.parse((await cli(`why ${caller} api --format json`)).stdout)

@@ -16,7 +16,6 @@ const encrypt = Buffer.alloc(32, 7).toString('base64')
 const scene = await startTwoClusters({ config: { server: true, encrypt }, proxyFlags: { api: ['--workers', '2'] } })
 t.teardown(() => scene.stop())
 const { west } = scene
-west.runCommandsInProcess()
 const web = `web@${eastName}`
 const isthmus = (words: string) => west.cli(...words.split(' '))
 const passes = async () => (await call(scene.apiPort, '/', { timeoutMs: 5000 }).catch(() => undefined))?.status === 200

@@ -14,7 +14,6 @@ const [proxyPort, queryPort] = (await freePorts(2)) as [number, number]
 const scene = await startTwoClusters({ proxyFlags: { web: ['--http-proxy', `127.0.0.1:${proxyPort}`] } })
 t.teardown(() => scene.stop())
 const { east, west, apiPort, dbPort } = scene
-for (const cluster of [east, west]) cluster.runCommandsInProcess()
 const web = `web@${eastName}`
 
 const rowsOf = async (cluster: ClusterProcess) => (await cluster.api('GET', '/v1/isthmus/imports')).json as ImportRow[]

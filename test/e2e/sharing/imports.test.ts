@@ -12,7 +12,6 @@ t.setTimeout(600_000)
 const scene = await startTwoClusters()
 t.teardown(() => scene.stop())
 const { east, apiPort, dbPort } = scene
-east.runCommandsInProcess()
 const write = (entry: object) => east.api('PUT', '/v1/config', entry)
 const status = async (port: number, path = '/') => (await call(port, path)).status
 const [redirect, failover, routed, query, proxyPort, edge, edgeHealth, store] = (await freePorts(8)) as [...Ports, ...Ports]

@@ -13,7 +13,6 @@ t.setTimeout(600_000)
 const scene = await startTwoClusters()
 t.teardown(() => scene.stop())
 const { east, west, apiPort, dbPort } = scene
-for (const cluster of [east, west]) cluster.runCommandsInProcess()
 const directory = temporaryDirectory('groups')
 
 async function run(cluster: ClusterProcess, ...args: string[]): Promise<string> {

@@ -46,8 +46,8 @@ export function runCached(file: string, use: string): void {
   const require = createRequire(file)
   const user = process.geteuid?.()
   // Skip the cache if source maps are on, because only Node's own loader reads them. Also skip it on Windows, which has no user IDs to
-  // compare, and on Node 21 to 22.1, which have no crc32.
-  const isUncached = process.sourceMapsEnabled || process.env['NODE_DISABLE_COMPILE_CACHE'] || user === undefined || !crc32
+  // compare.
+  const isUncached = process.sourceMapsEnabled || process.env['NODE_DISABLE_COMPILE_CACHE'] || user === undefined
   const run = (isUncached ? require(file) : compile(file, use, user).runInThisContext()) as Bundle
   run(require, file)
 }

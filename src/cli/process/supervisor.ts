@@ -287,11 +287,11 @@ export class Supervisor implements Pick<RunningProxy, 'serving' | 'admin' | 'des
     const socketName = scope === undefined ? metricsSocket : scopedName(scope, metricsSocket)
     const read = () => this.#status().metrics(scope)
     const onChange = () => {
-      const unboundOutlet = this.#outlets.get(scope)?.unboundAddress ?? null
-      for (const worker of this.#workers.values()) send(worker, { unboundOutlet, scope })
+      const { unboundAddress, freePort } = this.#outlets.get(scope) ?? {}
+      for (const worker of this.#workers.values()) send(worker, { outletState: { unboundAddress, freePort }, scope })
     }
     // A restarted worker has missed the earlier messages.
-    if (this.#outlets.get(scope)?.unboundAddress) onChange()
+    if (this.#outlets.has(scope)) onChange()
     const outlets =
       this.#outlets.get(scope) ?? new MetricsOutlets({ read, sockets: this.#own, socketName, onChange, logger: this.#options.logger })
     this.#outlets.set(scope, outlets)

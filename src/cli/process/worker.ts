@@ -9,6 +9,7 @@ import { handleToPass, socketOfHandle } from '../../lib/node-internals/passed-so
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { FirstWorker, OpenSocket, PassedState, PortState, SocketSource } from '../../proxy/sockets/listening-sockets.ts'
 import type { OutletSettings } from '../../proxy/sockets/listening-sockets.ts'
+import type { MetricsOutlets } from '../../proxy/telemetry/metrics-outlets.ts'
 import type { ProcessProxy } from '../../proxy/proxy-base.ts'
 import { quotaHandover } from '../../proxy/quotas/quota-handover.ts'
 import type { Siblings, UsageReport } from '../../proxy/sockets/siblings.ts'
@@ -19,6 +20,7 @@ export type Question = 'metrics' | 'notReady' | 'plan' | 'certs'
 type Asked = { question: Question; id: number; scope?: string | undefined }
 /** The supervisor's response to a request for a socket. `isInherited` means that a predecessor still accepts on the socket. */
 type Grant = { granted: string; isInherited?: boolean }
+type OutletState = Pick<MetricsOutlets, 'unboundAddress' | 'freePort'>
 /** A message that is sent with the handle of a connection, which the supervisor relays to the first worker. */
 export type Passed = { passed: PassedState; client: AddressInfo }
 
@@ -43,7 +45,7 @@ export type ToWorker =
   | Passed
   | { refusesCallers: boolean }
   | { isRestarting: boolean }
-  | { unboundOutlet: string | null; scope: string | undefined }
+  | { outletState: OutletState; scope: string | undefined }
   | { usage: UsageReport }
   | { beginDrainMs: number; id: number }
   | { end: 'drain' | 'handOver'; drainMs?: number | undefined }
@@ -73,7 +75,7 @@ export async function runWorker(
       else if ('question' in message) void answer(proxy, message)
       else if ('beginDrainMs' in message)
         void Promise.resolve(proxy?.beginDrain?.(message.beginDrainMs)).then(value => send({ answers: message.id, value }))
-      else if ('unboundOutlet' in message) sockets.unboundOutlets.set(message.scope, message.unboundOutlet)
+      else if ('outletState' in message) sockets.outletStates.set(message.scope, message.outletState)
       else if ('refusesCallers' in message) refusesCallers = message.refusesCallers
       else if ('isRestarting' in message) {
         proxy?.setRestarting?.(message.isRestarting)
@@ -107,7 +109,7 @@ class SupervisedSockets implements SocketSource {
   readonly succeeds = false
   readonly siblings: Siblings = { send: usage => send({ usage }) }
   readonly firstWorker = firstWorkerLink()
-  readonly unboundOutlets = new Map<string | undefined, string | null>()
+  readonly outletStates = new Map<string | undefined, OutletState>()
   readonly #outlets = new Map<string | undefined, OutletSettings>()
   readonly #waiting = new Map<string, ((granted: Granted) => void)[]>()
 
@@ -157,7 +159,11 @@ class SupervisedSockets implements SocketSource {
   }
 
   unboundOutlet(scope?: string): string | undefined {
-    return this.unboundOutlets.get(scope) ?? undefined
+    return this.outletStates.get(scope)?.unboundAddress
+  }
+
+  freeOutletPort(scope?: string): number | undefined {
+    return this.outletStates.get(scope)?.freePort
   }
 
   settled(): void {

@@ -51,7 +51,17 @@ t.test('the metrics of a proxy go where proxy-defaults say', async t => {
   await cluster.restartProxy('web')
   t.match(await until('the port answers', scraped), 'service="web"', 'a successor has the port')
   t.notMatch(cluster.proxies.get('web')!.log(), 'cannot listen')
-  await defaults({})
+  await defaults({ envoy_prometheus_bind_addr: '127.0.0.1:0' })
   await until('the port is closed', () => scraped().then(() => false, Boolean))
   await t.resolves(until('the problem ends', async () => !(await isReported())))
+  const targets = async () => (await cluster.api('GET', '/v1/isthmus/scrape-targets')).json as { targets: [string] }[]
+  await until('both proxies are listed', async () => (await targets()).length === 2)
+  const ports = (await targets()).map(each => Number(each.targets[0].split(':')[1]))
+  const services = async () =>
+    new Set(await Promise.all(ports.map(async each => /service="(\w+)"/.exec((await call(each, '/metrics')).text)?.[1])))
+  t.same(await services(), new Set(['api', 'web']), 'with port 0, the workers of each proxy share one free port')
+  await cluster.restartProxy('web')
+  t.same(await until('the ports answer', services), new Set(['api', 'web']), 'a successor has the free port')
+  await defaults({})
+  await t.resolves(until('the free port is closed', () => call(ports[0]!, '/metrics').then(() => false, Boolean)))
 })

@@ -60,7 +60,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     "Redirect an app's connections to its transparent sidecar",
     context,
     async ({ flags, client }) => {
-      const redirection = flags.undo ? undefined : await redirectionOf(flags, client)
+      const redirection = flags.undo ? undefined : await redirectionOf(flags, client, context)
       const rules = redirection ? redirectRules(redirection) : undoRules(flags.appUid)
       if (flags.print) return void context.stdout.write(rules)
       if (redirection === undefined) return say(context, undo(rules, flags, context))
@@ -120,7 +120,7 @@ export function registerRedirectTraffic(connect: Command, context: CliContext): 
     })
 }
 
-async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirection> {
+async function redirectionOf(flags: Flags, client: AgentClient, { stderr }: CliContext): Promise<Redirection> {
   const { appUid, proxyUid, proxyId, consulDnsIp, consulDnsPort } = flags
   if (appUid === undefined && flags.service !== undefined) throw new UserError('--service needs --app-uid USER, the user that runs the app')
   if (appUid === undefined && proxyUid === undefined) throw new UserError(`-proxy-uid is required; ${onHost}`)
@@ -131,6 +131,8 @@ async function redirectionOf(flags: Flags, client: AgentClient): Promise<Redirec
   if (appUid !== undefined && service === undefined) throw new UserError('--app-uid needs --service NAME or --proxy-id ID')
   if (appUid === undefined && inboundPort === undefined) throw new UserError('either -proxy-id or -proxy-inbound-port are required')
   const app = appUid === undefined ? undefined : { uid: appUid, address: captureAddress(service!) }
+  if (!app && self?.metrics?.freeScrapeHost !== undefined)
+    stderr.write('Warning: these rules close a free metrics port: state a port in envoy_prometheus_bind_addr, and repeat this command\n')
   const otherDns =
     (consulDnsIp ?? consulDnsPort) === undefined
       ? undefined

@@ -3,12 +3,13 @@
  * caller, so the called sidecar applies its intentions and forwards the request.
  */
 import { once } from 'node:events'
-import { connect, type TLSSocket } from 'node:tls'
+import type { TLSSocket } from 'node:tls'
 import type { AgentClient } from '../../../../api-client/client.ts'
 import { dialTcp } from '../../../../lib/dial/connect.ts'
 import { hostPort } from '../../../../lib/net/address.ts'
 import type { WhyProbe } from '../../../../mesh/explain/why-report.ts'
 import { isHttp2, isHttpLike } from '../../../../mesh/config/protocol.ts'
+import { connectTls } from '../../../../lib/tls/connect-tls.ts'
 import { trustOnly } from '../../../../lib/tls/tls-trust.ts'
 import { fillPath } from '../../../../wire/api/path.ts'
 
@@ -30,7 +31,7 @@ export async function connectAs(
   const { CertPEM: cert, PrivateKeyPEM: key } = await client.json('GET', path)
   const dialed = await dialTcp({ address, port, leavesCluster: target.leavesCluster }, timeoutMs)
   if (!dialed.ok) throw new Error(`${at} cannot be reached`)
-  const socket = connect({
+  const socket = connectTls({
     socket: dialed.stream,
     cert,
     key,

@@ -36,8 +36,8 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'ca-problems': { 'connect ca rotate': 'an issuer that Vault does not renew', 'connect ca set-config': 'a supplied CA that expires' },
   'capability-problems': { up: mention },
   'dns-problem': {
-    'acl token create': 'lacks a token, and its advice works',
-    'acl set-agent-token': 'lacks a token, and its advice works',
+    'acl token create': 'works after the step that it advises',
+    'acl set-agent-token': 'until it follows its advice',
   },
   'names-problems': { up: { notRun: 'needs a host with --dns, as in test/e2e/up-dns.test.ts' } },
   'notified-problems': { up: { notRun: "needs the operator's webhook; see test/e2e/up-join.test.ts" } },
@@ -156,7 +156,7 @@ const folders = words(`
 const testFiles = words(`
   e2e/sharing/apply
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/mesh/traffic/lost-servers agent/mesh/traffic/targets
-  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move e2e/hosts/hosts-acl agent/mesh/peering/partner-meta
+  e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move agent/mesh/dns/loopback agent/mesh/peering/partner-meta
   e2e/peering/token-mix-ups`)
 const command =
   /(?<!of |this )isthmus (?!has no )((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g

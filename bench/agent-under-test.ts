@@ -16,7 +16,7 @@ export class AgentUnderTest {
 
   static async start(datacenter: string): Promise<AgentUnderTest> {
     const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: root } }
-    return new AgentUnderTest(await ClusterProcess.start(datacenter, { acl }))
+    return new AgentUnderTest(await ClusterProcess.startInsecure(datacenter, { acl }))
   }
 
   /** Fails unless the status is 200. */

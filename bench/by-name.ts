@@ -18,7 +18,7 @@ const { values } = parseArgs({ options: { rounds: { type: 'string', default: '9'
 if (!enterNetwork()) throw new Error('this benchmark needs root, network namespaces and nft')
 
 const used = [0, 1, 2, 3, 4].map(i => `api-${i}`)
-const cluster = await ClusterProcess.start('dc1')
+const cluster = await ClusterProcess.startInsecure('dc1')
 const register = (Name: string, Proxy = {}) =>
   cluster.api('PUT', '/v1/agent/service/register', { Name, Port: 80, Connect: { SidecarService: { Proxy } } })
 await once(

@@ -34,7 +34,7 @@ async function measure(isOnEtcd: boolean): Promise<Record<string, number>> {
     writeFileSync(join(directory, `${entry.Kind}-${entry.Name}.json`), JSON.stringify(entry))
   entries.forEach(save)
   const etcd = isOnEtcd ? await startEtcd() : undefined
-  const cluster = await ClusterProcess.start(
+  const cluster = await ClusterProcess.startInsecure(
     'east',
     etcd && { store: { etcd: { endpoints: etcd.endpoints } }, encrypt: randomBytes(32).toString('base64') },
   )

@@ -54,13 +54,13 @@ const http = { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http
 
 async function startLocalService(program: string) {
   const encrypt = randomBytes(32).toString('base64')
-  const server = await ClusterProcess.start('dc1', { encrypt }, {}, program)
+  const server = await ClusterProcess.startInsecure('dc1', { encrypt }, {}, program)
   await server.api('PUT', '/v1/config', http)
   const Port = (app.address() as AddressInfo).port
   await server.api('PUT', '/v1/agent/service/register', { Name: 'api', Port, Connect: { SidecarService: {} } })
   await server.proxy('api', 'sidecar', '--for', 'api')
   const joining = { encrypt, node_name: 'host', server: false, bind_addr: '127.0.0.2', retry_join: [`127.0.0.1:${server.ports.server}`] }
-  const host = values.way === 'client' ? await ClusterProcess.start('dc1', joining, {}, program) : server
+  const host = values.way === 'client' ? await ClusterProcess.startInsecure('dc1', joining, {}, program) : server
   return { server, host, Redirect: { Service: 'api' }, stop: () => Promise.all([host.stop(), server.stop()]) }
 }
 

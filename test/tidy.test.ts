@@ -488,9 +488,7 @@ t.test('internal errors are logged with their stack, by logInternalError', t => 
 
 t.test('TLS connections are opened by connectTls', t => {
   const opensOwn = /\b(?:tls|nodeTls\(\))\.connect\(|^import \{[^}]*\bconnect\b[^}]*\} from 'node:tls'/m
-  t.same(sources.filter(path => within(path, 'src') && opensOwn.test(readFileSync(path, 'utf8'))).sort(), [
-    'src/lib/tls/connect-tls.ts',
-  ])
+  t.same(sources.filter(path => within(path, 'src') && opensOwn.test(readFileSync(path, 'utf8'))).sort(), ['src/lib/tls/connect-tls.ts'])
   t.end()
 })
 

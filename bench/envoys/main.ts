@@ -142,7 +142,7 @@ async function main(): Promise<void> {
   const [rounds, changes, idleSeconds, restartCount] = [count('rounds'), count('changes'), count('idle'), count('restarts', 0)]
   const ground = await prepareGround(envoyBin)
   const [grpc] = (await freePorts(1)) as [number]
-  const cluster = await ClusterProcess.start('dc1', {}, { grpc })
+  const cluster = await ClusterProcess.startInsecure('dc1', {}, { grpc })
   await startMesh(new Mesh('isthmus', cluster, ground), grpc)
   if (consulBin) {
     const consul = await ConsulProcess.start('dc1')

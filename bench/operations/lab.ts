@@ -42,7 +42,7 @@ export class Lab {
   /** `main` is the program of isthmus. Without it, the clusters are Consul's. */
   static async start(services: number, main?: string): Promise<Lab> {
     const start = async (side: Side) => {
-      const cluster = await (main ? ClusterProcess.start(side, {}, {}, main) : ConsulProcess.start(side))
+      const cluster = await (main ? ClusterProcess.startInsecure(side, {}, {}, main) : ConsulProcess.start(side))
       endsWithUs(cluster.agent)
       return cluster
     }

@@ -40,7 +40,7 @@ const portOf = (server: typeof idleGateway) => (server.address() as AddressInfo)
 /** Starts the member that serves the called names, all with one app. */
 async function startFirstMember(hub: ClusterProcess, Services: string[], gatewayPort: number): Promise<ClusterProcess> {
   const [Name, ...aliases] = Services as [string, ...string[]]
-  const first = await ClusterProcess.start('first')
+  const first = await ClusterProcess.startInsecure('first')
   endsWithUs(first.agent)
   await peer([hub, 'first'], [first, 'hub'])
   await first.api('PUT', '/v1/config', http)

@@ -16,7 +16,7 @@ export class HubCluster {
 
   /** `build` is a dist directory. */
   static async start(build: string, peers: number): Promise<HubCluster> {
-    const hub = new HubCluster(await ClusterProcess.start('hub', {}, {}, join(build, 'bin', 'isthmus.js')))
+    const hub = new HubCluster(await ClusterProcess.startInsecure('hub', {}, {}, join(build, 'bin', 'isthmus.js')))
     endsWithUs(hub.cluster.agent)
     await forEachOf(peers, i => (hub.peers[i] = new ScriptedPeer(`peer-${i}`)).join(hub.cluster), 4)
     const names = hub.peers.map(each => each.name)

@@ -9,7 +9,7 @@ import { newProfile, startBrowser, uiSettings, uiUrl } from '../../test/ui/brows
 
 const [nodes, perNode, pageCount, seconds] = [500, 10, 50, 20]
 const hasSidecars = process.argv.includes('--sidecars')
-const cluster = await ClusterProcess.start('large', uiSettings)
+const cluster = await ClusterProcess.startInsecure('large', uiSettings)
 
 const check = (i: number, Status: string) => ({
   Check: {

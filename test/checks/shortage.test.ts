@@ -33,7 +33,7 @@ void t.test('every kind of check', { skip }, async t => {
     script: { args: ['true'] },
   }
   const checks = Object.entries(polled).map(([name, check]) => ({ name, interval: '1s', timeout: '60s', ...check }))
-  const cluster = await ClusterProcess.start('dc1', { enable_local_script_checks: true, checks })
+  const cluster = await ClusterProcess.startInsecure('dc1', { enable_local_script_checks: true, checks })
   // The only connection that the agent still serves.
   const agent = new Agent({ keepAlive: true, maxSockets: 1 })
   t.teardown(async () => {

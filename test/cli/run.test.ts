@@ -9,7 +9,7 @@ import { lastWords, startSink } from '../support/network/byte-sink.ts'
 import { freePorts } from '../support/free-ports.ts'
 import { cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
-const cluster = await ClusterProcess.start('dc1')
+const cluster = await ClusterProcess.startInsecure('dc1')
 t.teardown(() => cluster.stop())
 const file = join(cluster.directory, 'job.json')
 const [port, gatewayPort] = (await freePorts(2)) as [number, number]

@@ -6,7 +6,7 @@ import { Sidecar } from '../../src/proxy/sidecar.ts'
 import { internalApi } from '../../src/wire/proxies/internal-api.ts'
 import { call, ClusterProcess, until } from '../support/processes.ts'
 
-const cluster = await ClusterProcess.start('dc1', {
+const cluster = await ClusterProcess.startInsecure('dc1', {
   acl: { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root' } },
 })
 t.teardown(() => cluster.stop())

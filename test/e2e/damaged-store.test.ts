@@ -17,7 +17,7 @@ async function checkFails(t: Test, port: number, cause: RegExp): Promise<void> {
 
 /** A server with the key `kept`. */
 async function server(t: Test, config: Record<string, unknown> = {}) {
-  const cluster = await ClusterProcess.start('dc1', config)
+  const cluster = await ClusterProcess.startInsecure('dc1', config)
   t.teardown(() => cluster.stop())
   await cluster.api('PUT', '/v1/kv/kept', 1)
   return {

@@ -13,10 +13,10 @@ import { columns, Guarantees, type Column } from './guarantees.ts'
 
 const encrypt = Buffer.alloc(32, 1).toString('base64')
 const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root' } }
-const server = await ClusterProcess.start('dc1', { server: true, encrypt, acl })
+const server = await ClusterProcess.startInsecure('dc1', { server: true, encrypt, acl })
 t.teardown(() => server.stop())
 const joining = { server: false, encrypt, retry_join: [`127.0.0.1:${server.ports.server}`], acl: { tokens: { agent: 'root' } } }
-const client = await ClusterProcess.start('dc1', { ...joining, node_name: 'host', bind_addr: '127.0.0.2' })
+const client = await ClusterProcess.startInsecure('dc1', { ...joining, node_name: 'host', bind_addr: '127.0.0.2' })
 t.teardown(() => client.stop())
 const apps = new Apps(server)
 

@@ -59,7 +59,7 @@ t.test(
   'no write is acknowledged before it is on the disk: with every sync delayed by 300 ms, none takes less',
   { skip: canTrace ? false : 'strace cannot trace here, so the order of disk and answer is NOT proved on this machine' },
   async t => {
-    const west = await ClusterProcess.start('west')
+    const west = await ClusterProcess.startInsecure('west')
     t.teardown(() => west.stop())
     const calls = 'fdatasync,fsync,msync'
     const pid = String(west.agent.child.pid)

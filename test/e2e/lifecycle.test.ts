@@ -77,7 +77,7 @@ async function peer(acceptor: ClusterProcess, dialerName: string, dialer: Cluste
 }
 
 t.test('two clusters', async t => {
-  const [east, west] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
+  const [east, west] = await Promise.all([ClusterProcess.startInsecure('east'), ClusterProcess.startInsecure('west')])
   t.teardown(() => Promise.all([east.stop(), west.stop()]))
   await Promise.all([register(east, 'web', '10.1.0.1'), register(west, 'web', '10.2.0.1'), register(west, 'api', '10.2.0.2')])
   await exportTo(east, { web: ['west'] })
@@ -176,7 +176,11 @@ t.test('two clusters', async t => {
 })
 
 t.test('three clusters, of which two have the same datacenter name and export the same names', async t => {
-  const [a, b, c] = await Promise.all([ClusterProcess.start('dc1'), ClusterProcess.start('dc1'), ClusterProcess.start('dc1')])
+  const [a, b, c] = await Promise.all([
+    ClusterProcess.startInsecure('dc1'),
+    ClusterProcess.startInsecure('dc1'),
+    ClusterProcess.startInsecure('dc1'),
+  ])
   t.teardown(() => Promise.all([a, b, c].map(each => each.stop())))
   await Promise.all([register(a, 'web', '10.1.0.1'), register(b, 'web', '10.2.0.1'), register(c, 'web', '10.3.0.1')])
   for (const cluster of [a, b]) await exportTo(cluster, { web: ['c'] })

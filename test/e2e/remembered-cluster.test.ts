@@ -6,7 +6,7 @@ import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
 async function scene(t: Test, flags = ['--as', 'db', '--port', '9']) {
-  const cluster = await ClusterProcess.start('east')
+  const cluster = await ClusterProcess.startInsecure('east')
   t.teardown(() => cluster.stop())
   const path = (name: string) => join(cluster.directory, name)
   const sidecar = async (cache = path('cache')) => {

@@ -7,7 +7,7 @@ import { freePorts } from '../support/free-ports.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
 t.test('hosts follow the server that replaces another one, and refuse the old one', { timeout: 600_000 }, async t => {
-  const lost = await ClusterProcess.start('dc1', { node_name: 'server' })
+  const lost = await ClusterProcess.startInsecure('dc1', { node_name: 'server' })
   t.teardown(() => lost.stop())
   const startHost = async (node_name: string) => {
     const [http] = (await freePorts(1)) as [number]
@@ -36,7 +36,7 @@ t.test('hosts follow the server that replaces another one, and refuse the old on
   const late = await startHost('app-2')
   await lost.killAgent()
 
-  const next = await ClusterProcess.start('dc1', { node_name: 'server' })
+  const next = await ClusterProcess.startInsecure('dc1', { node_name: 'server' })
   t.teardown(() => next.stop())
   t.match(await next.cli('snapshot', 'restore', backup), { code: 0 })
   await become(next, 'app-1 failed')

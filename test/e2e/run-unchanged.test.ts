@@ -29,7 +29,7 @@ const leaf = await mint.leaf(root, { san: 'DNS:vault.virtual.consul,DNS:outside.
 const secure = await listen(
   createHttpsServer({ cert: leaf.certPem, key: leaf.keyPem }, ({ headers }, response) => response.end(`${headers.host}\n`)),
 )
-const cluster = await ClusterProcess.start('east')
+const cluster = await ClusterProcess.startInsecure('east')
 const company = await startConnectProxy(() => ({ host: '127.0.0.1', port: secure }))
 t.teardown(() => (company.close(), cluster.stop()))
 await cluster.api('PUT', '/v1/agent/service/register', { Name: 'vault', Port: secure, Connect: { SidecarService: {} } })

@@ -5,7 +5,7 @@ import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess, isAlive, until } from '../support/processes.ts'
 
-const cluster = await ClusterProcess.start('east')
+const cluster = await ClusterProcess.startInsecure('east')
 t.teardown(() => cluster.stop())
 
 function serviceFile(service: { name: string } & Record<string, unknown>): string {

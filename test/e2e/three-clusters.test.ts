@@ -12,7 +12,7 @@ import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 t.setTimeout(300_000)
-const clusters = await Promise.all(['east', 'west', 'north'].map(name => ClusterProcess.start(name)))
+const clusters = await Promise.all(['east', 'west', 'north'].map(name => ClusterProcess.startInsecure(name)))
 t.teardown(() => Promise.all(clusters.map(each => each.stop())))
 const [east, west, north] = clusters as [ClusterProcess, ClusterProcess, ClusterProcess]
 const [port, ...gatewayPorts] = (await freePorts(3)) as [number, number, number]

@@ -6,7 +6,7 @@ import { call, cliPath, ClusterProcess } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 t.test('what a browser says about a page of another site is believed and refused', async t => {
-  const cluster = await ClusterProcess.start('east')
+  const cluster = await ClusterProcess.startInsecure('east')
   t.teardown(() => cluster.stop())
   const { http } = cluster.ports
   const own = `127.0.0.1:${http}`

@@ -16,7 +16,7 @@ const skip = (process.env['ISTHMUS_DEEP'] !== '1' && 'runs with ISTHMUS_DEEP=1')
 const browsers = 10_000
 
 async function startGateway(t: Test, app: Server) {
-  const cluster = await ClusterProcess.start('east')
+  const cluster = await ClusterProcess.startInsecure('east')
   await once(app.listen(0, '127.0.0.1'), 'listening')
   t.teardown(async () => {
     await Promise.all([...cluster.proxies.values()].map(each => each.stop('SIGKILL')))

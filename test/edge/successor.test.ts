@@ -16,7 +16,7 @@ import { startZoneServer } from '../support/network/zone-server.ts'
 import { ask1 } from './scene.ts'
 
 t.setTimeout(300_000)
-const cluster = await ClusterProcess.start('dc1')
+const cluster = await ClusterProcess.startInsecure('dc1')
 t.teardown(() => cluster.stop())
 const write = (entry: object) => cluster.api('PUT', '/v1/config', entry)
 

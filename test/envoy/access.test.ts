@@ -85,10 +85,10 @@ t.test("over TLS, Envoys get the operator's certificate, and peers that of the c
   const { certPath: cert_file, keyPath: key_file } = await mint.leaf(ca, { san: 'DNS:localhost' })
   const shared = { encrypt: randomBytes(32).toString('base64'), tls: { grpc: { cert_file, key_file } } }
   const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root', agent: 'root' } }
-  const server = await ClusterProcess.start('dc1', { ...shared, server: true, acl })
+  const server = await ClusterProcess.startInsecure('dc1', { ...shared, server: true, acl })
   t.teardown(() => server.stop())
   const retry_join = [`127.0.0.1:${server.ports.server}`]
-  const host = await ClusterProcess.start('dc1', {
+  const host = await ClusterProcess.startInsecure('dc1', {
     ...shared,
     server: false,
     node_name: 'host',

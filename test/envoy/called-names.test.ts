@@ -14,7 +14,7 @@ t.setTimeout(600_000)
 
 t.test('routes with Envoys', { skip }, async t => {
   const [grpcPort, gatewayPort, aliasPort, shopPort] = (await freePorts(4)) as [number, number, number, number]
-  const [scene, east] = await Promise.all([startGuestScene([], {}, { agent: { grpc: grpcPort } }), ClusterProcess.start('east')])
+  const [scene, east] = await Promise.all([startGuestScene([], {}, { agent: { grpc: grpcPort } }), ClusterProcess.startInsecure('east')])
   t.teardown(() => Promise.all([scene.stop(), east.stop()]))
   const { west, must } = scene
   const outer = t

@@ -16,7 +16,7 @@ export interface EnvoyHost {
 
 export async function startHost(t: Test, datacenter: string, config: Record<string, unknown> = {}, ports: object = {}): Promise<EnvoyHost> {
   const [grpc] = (await freePorts(1)) as [number]
-  const cluster = await ClusterProcess.start(datacenter, config, { grpc, ...ports })
+  const cluster = await ClusterProcess.startInsecure(datacenter, config, { grpc, ...ports })
   t.teardown(() => cluster.stop())
   return { cluster, grpcPort: grpc }
 }

@@ -20,7 +20,7 @@ for (const isEnvoy of [false, true]) {
       const [httpPort, grpcPort, grpc, ...exposed] = (await freePorts(5)) as [number, number, number, number, number]
       const ports = { grpc, expose_min_port: exposed[0], expose_max_port: exposed[1] }
       const encrypt = randomBytes(32).toString('base64')
-      const server = await ClusterProcess.start('dc1', { server: true, encrypt }, isEnvoy ? ports : {})
+      const server = await ClusterProcess.startInsecure('dc1', { server: true, encrypt }, isEnvoy ? ports : {})
       t.teardown(() => server.stop())
       const joining = {
         server: false,
@@ -29,7 +29,7 @@ for (const isEnvoy of [false, true]) {
         bind_addr: '127.0.0.2',
         retry_join: [`127.0.0.1:${server.ports.server}`],
       }
-      const cluster = isEnvoy ? server : await ClusterProcess.start('dc1', joining, ports)
+      const cluster = isEnvoy ? server : await ClusterProcess.startInsecure('dc1', joining, ports)
       t.teardown(() => cluster.stop())
       let isSick = false
       createServer(({ url }, response) => response.writeHead(url === '/health?key=secret' && !isSick ? 200 : 500).end())

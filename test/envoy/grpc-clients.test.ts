@@ -19,7 +19,7 @@ import { eastName, peer, westName } from '../support/scenes/two-clusters.ts'
 t.setTimeout(900_000)
 const directory = temporaryDirectory('xds-client')
 const [grpc, gateway, ...ports] = (await freePorts(4)) as [number, number, number, number]
-const [east, west] = await Promise.all([ClusterProcess.start('east', {}, { grpc }), ClusterProcess.start('west')])
+const [east, west] = await Promise.all([ClusterProcess.startInsecure('east', {}, { grpc }), ClusterProcess.startInsecure('west')])
 t.teardown(() => Promise.all([east.stop(), west.stop()]))
 
 /** Each method answers with the name of the app and its caller. */

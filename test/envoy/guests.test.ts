@@ -50,7 +50,7 @@ t.test('guests and Envoys', { skip }, async t => {
     await scene.gateway.stop()
     await register({ Name: 'gw', Kind: 'mesh-gateway', Address: '127.0.0.1', Port: gatewayPort })
     const gateway = await startEnvoy(t, { cluster: west, grpcPort }, 'gw')
-    const east = await ClusterProcess.start('east')
+    const east = await ClusterProcess.startInsecure('east')
     t.teardown(() => east.stop())
     await peer({ east, west })
     await must(`share shop --with web@${eastName}`)

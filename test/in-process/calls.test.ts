@@ -6,7 +6,7 @@ import { freePorts } from '../support/free-ports.ts'
 import { call, ClusterProcess } from '../support/processes.ts'
 import { Apps, grpcEcho, passing, says } from './scene.ts'
 
-const cluster = await ClusterProcess.start('dc1', { default_intention_policy: 'deny' })
+const cluster = await ClusterProcess.startInsecure('dc1', { default_intention_policy: 'deny' })
 const apps = new Apps(cluster)
 t.teardown(() => apps.stop().then(() => cluster.stop()))
 

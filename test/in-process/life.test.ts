@@ -12,7 +12,7 @@ import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { Apps, passing, says, withMesh, type App } from './scene.ts'
 
 // Sidecars listen on the address of their node, which is not that of the API.
-const cluster = await ClusterProcess.start('dc1', { bind_addr: '127.0.0.2' })
+const cluster = await ClusterProcess.startInsecure('dc1', { bind_addr: '127.0.0.2' })
 const apps = new Apps(cluster)
 t.teardown(() => apps.stop().then(() => cluster.stop()))
 

@@ -32,7 +32,7 @@ const skip = loudly(await install())
 
 for (const node of nodes) {
   t.test(`on Node ${(await run(node, ['--version'])).stdout.trim()}`, { skip }, async t => {
-    const [east, west] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
+    const [east, west] = await Promise.all([ClusterProcess.startInsecure('east'), ClusterProcess.startInsecure('west')])
     const [inEast, inWest] = [new Apps(east, directory), new Apps(west, directory)]
     t.teardown(() => Promise.all([inEast.stop(), inWest.stop()]).then(() => Promise.all([east.stop(), west.stop()])))
     const [gatewayPort, ...ports] = (await freePorts(1 + 3 * names.length)) as [number, ...number[]]

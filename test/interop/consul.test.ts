@@ -33,7 +33,7 @@ const patienceMs = 60_000
 const eventually = <T>(what: string, probe: () => Promise<T | undefined | false>) => until(what, probe, patienceMs)
 
 async function start(dialer: 'isthmus' | 'Consul'): Promise<Scene> {
-  const [ours, theirs] = await Promise.all([ClusterProcess.start('alpha'), ConsulProcess.start('omega')])
+  const [ours, theirs] = await Promise.all([ClusterProcess.startInsecure('alpha'), ConsulProcess.start('omega')])
   const isthmus = { cluster: ours, peer: 'the-consul' }
   const consul = { cluster: theirs, peer: 'the-isthmus' }
   return dialer === 'isthmus'

@@ -127,7 +127,7 @@ async function fill(t: Test, cluster: ClusterProcess | ConsulProcess) {
 }
 
 t.test('ingress and API gateways answer as those of Consul with Envoy', { skip }, async t => {
-  const [consul, own] = await Promise.all([ConsulProcess.start('dc1'), ClusterProcess.start('dc1')])
+  const [consul, own] = await Promise.all([ConsulProcess.start('dc1'), ClusterProcess.startInsecure('dc1')])
   t.teardown(() => Promise.all([consul.stop(), own.stop()]))
   const [theirs, ours] = [await fill(t, consul), await fill(t, own)]
   const envoy = async (name: string, flags: string[], port: number) => {

@@ -92,7 +92,7 @@ async function names({ dns }: Ports): Promise<string[]> {
 
 t.test('gateways are found as in Consul', { skip: consulBin === undefined && 'CONSUL_BIN is not set', timeout: 180_000 }, async t => {
   const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: root, agent: root } }
-  const [consul, isthmus] = await Promise.all([ConsulProcess.start('dc1', { token: root }), ClusterProcess.start('dc1', { acl })])
+  const [consul, isthmus] = await Promise.all([ConsulProcess.start('dc1', { token: root }), ClusterProcess.startInsecure('dc1', { acl })])
   t.teardown(() => Promise.all([consul.stop(), isthmus.stop()]))
   const both = <T>(run: (at: Ports) => Promise<T>) => Promise.all([run(isthmus.ports), run(consul.ports)])
   await both(fill)

@@ -84,7 +84,7 @@ interface Case {
   skip?: string | false
 }
 
-const ours = (datacenter: string) => () => ClusterProcess.start(datacenter)
+const ours = (datacenter: string) => () => ClusterProcess.startInsecure(datacenter)
 const real = (datacenter: string) => () => ConsulProcess.start(datacenter)
 const cases: Case[] = [
   { name: 'two of ours exchange 700 services', acceptor: ours('alpha'), dialer: ours('omega'), count: 700 },

@@ -33,7 +33,7 @@ function imported(cluster: WithApi, name: string): Promise<Instance['Service']> 
 void t.test('partitions as peers of Consul', { skip }, async t => {
   // Without ACLs, Consul allows each caller of a peer that no intention names.
   const token = randomUUID()
-  const [east, consul] = await Promise.all([ClusterProcess.start('east'), ConsulProcess.start('omega', { token })])
+  const [east, consul] = await Promise.all([ClusterProcess.startInsecure('east'), ConsulProcess.start('omega', { token })])
   const server = { port: east.ports.http }
   const [a, b] = await Promise.all([Tenant.start(server, 'team-a'), Tenant.start(server, 'team-b')])
   const app = createServer((_, outgoing) => outgoing.end('consul'))

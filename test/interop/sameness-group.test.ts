@@ -21,7 +21,7 @@ const both = (text: string) => [text, text]
 void t.test('Consul as a member of a sameness group', { skip }, async t => {
   // Without ACLs, Consul allows each caller of a peer that no intention names.
   const token = randomUUID()
-  const [east, consul] = await Promise.all([ClusterProcess.start('east'), ConsulProcess.start('omega', { token })])
+  const [east, consul] = await Promise.all([ClusterProcess.startInsecure('east'), ConsulProcess.start('omega', { token })])
   const server = { port: east.ports.http }
   const [own, team] = await Promise.all([Tenant.start(server), Tenant.start(server, 'team')])
   const app = createServer((_, outgoing) => outgoing.end('consul')).listen(0, '127.0.0.1')

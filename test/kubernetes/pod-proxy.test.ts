@@ -18,7 +18,7 @@ const status = (host: string, path: string) =>
 
 t.test("a pod's sidecar", { skip }, async t => {
   const [https, appPort] = (await freePorts(2)) as [number, number]
-  const cluster = await ClusterProcess.start('east', {}, { https })
+  const cluster = await ClusterProcess.startInsecure('east', {}, { https })
   t.teardown(() => cluster.stop())
   const { preStop } = await startPodProxy(t, cluster, https, { name: 'api', appPort, addresses })
   await until('the sidecar is ready', async () => (await status('127.0.0.1', '/ready')) === 200)

@@ -63,7 +63,7 @@ function startNomad(agent: ClusterProcess, token: string): Running {
 const nomad = (...args: string[]) => execFileSync(nomadBin, args, { env: { NOMAD_ADDR: `http://${address}:4646` } })
 
 async function startWest(east: ClusterProcess): Promise<ClusterProcess> {
-  const west = await ClusterProcess.start('west', { bind_addr: serverAddress })
+  const west = await ClusterProcess.startInsecure('west', { bind_addr: serverAddress })
   const { PeeringToken } = await api(west, 'POST', 'peering/token', { PeerName: 'east' })
   await api(east, 'POST', 'peering/establish', { PeerName: 'west', PeeringToken })
   await write(west, 'proxy-defaults', 'global', { Config: { protocol: 'http' } })
@@ -80,9 +80,13 @@ async function startWest(east: ClusterProcess): Promise<ClusterProcess> {
 async function run(): Promise<void> {
   const encrypt = randomBytes(32).toString('base64')
   const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root', agent: 'root' } }
-  const server = await ClusterProcess.start('east', { server: true, encrypt, acl, bind_addr: serverAddress })
+  const server = await ClusterProcess.startInsecure('east', { server: true, encrypt, acl, bind_addr: serverAddress })
   const joining = { server: false, encrypt, retry_join: [`${serverAddress}:${server.ports.server}`], acl: { tokens: { agent: 'root' } } }
-  const east = await ClusterProcess.start('east', { ...joining, node_name: 'worker', bind_addr: address }, { grpc: 8502, grpc_tls: -1 })
+  const east = await ClusterProcess.startInsecure(
+    'east',
+    { ...joining, node_name: 'worker', bind_addr: address },
+    { grpc: 8502, grpc_tls: -1 },
+  )
   logged.push(
     east.agent,
     startNomad(east, (await api(east, 'PUT', 'acl/token', { TemplatedPolicies: [{ TemplateName: 'builtin/nomad-server' }] })).SecretID),

@@ -11,7 +11,7 @@ const network = new Network()
 const [own] = network.own
 const host = await network.host()
 const encrypt = randomBytes(32).toString('base64')
-const server = await ClusterProcess.start('dc1', {
+const server = await ClusterProcess.startInsecure('dc1', {
   server: true,
   encrypt,
   bind_addr: own,

@@ -102,7 +102,7 @@ async function main(): Promise<void> {
   const retry_join = hosts.map(({ address }) => `${address}:${nodePort}`)
   const agents = await Promise.all(
     [1, 2, 3].map(i =>
-      ClusterProcess.start('dc1', { server: false, node_name: `host-${i}`, bind_addr: network.own[0], encrypt, retry_join }),
+      ClusterProcess.startInsecure('dc1', { server: false, node_name: `host-${i}`, bind_addr: network.own[0], encrypt, retry_join }),
     ),
   )
   const found: CutOff[] = []

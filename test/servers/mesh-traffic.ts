@@ -25,7 +25,7 @@ export async function startMeshTraffic(
   const app = await startApp()
   const [upstreamPort] = (await freePorts(1)) as [number]
   const join = (node: string, address: string) =>
-    ClusterProcess.start('dc1', {
+    ClusterProcess.startInsecure('dc1', {
       server: false,
       node_name: node,
       bind_addr: address,

@@ -20,7 +20,7 @@ void t.test('partitions on several servers', { skip }, async t => {
   const hosts = [71, 72, 73].map(last => loopbackHost(last))
   const [east, west] = await Promise.all([
     startIsthmus({ hosts, etcdHosts: [loopbackHost(70)], directory, settings: { datacenter: 'east', acl: { default_policy: 'deny' } } }),
-    ClusterProcess.start('west'),
+    ClusterProcess.startInsecure('west'),
   ])
   const leader = () => until('a server leads', () => leaderOf(east))
   const followers = async () => {

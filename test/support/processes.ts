@@ -141,7 +141,8 @@ export class ClusterProcess {
     this.agent = this.#spawnAgent()
   }
 
-  static async start(
+  /** Starts an agent with `secure = false`: plain HTTP, and no ACLs unless `config` has them. scenes/default-agent.ts has the defaults. */
+  static async startInsecure(
     datacenter: string,
     config: Record<string, unknown> = {},
     morePorts: object = {},

@@ -9,7 +9,7 @@ import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { enterNetwork, router } from './network.ts'
 
 async function run(t: Test): Promise<void> {
-  const cluster = await ClusterProcess.start('dc1')
+  const cluster = await ClusterProcess.startInsecure('dc1')
   t.teardown(() => cluster.stop())
   const [port, upstream] = (await freePorts(2)) as [number, number]
   const sources = new Set<string | undefined>()

@@ -11,7 +11,10 @@ import { registerWeb } from '../support/scenes/two-clusters.ts'
 import { uiSettings } from './browser.ts'
 
 export async function startMeshScene(teardown: (end: () => unknown) => void) {
-  const [east, west] = await Promise.all([ClusterProcess.start('east', uiSettings), ClusterProcess.start('west', uiSettings)])
+  const [east, west] = await Promise.all([
+    ClusterProcess.startInsecure('east', uiSettings),
+    ClusterProcess.startInsecure('west', uiSettings),
+  ])
   teardown(() => Promise.all([east.stop(), west.stop()]))
   /** How long the apps take, and the cluster whose app answers 503. */
   const faults = { delayMs: 0, failing: '' }

@@ -16,7 +16,7 @@ const tabCount = process.env['ISTHMUS_DEEP'] === '1' ? 10 : 7
 
 t.test('pages of a client agent', { skip }, async t => {
   const encrypt = randomBytes(32).toString('base64')
-  const [browser, server] = await Promise.all([startBrowser(), ClusterProcess.start('dc1', { server: true, encrypt })])
+  const [browser, server] = await Promise.all([startBrowser(), ClusterProcess.startInsecure('dc1', { server: true, encrypt })])
   t.teardown(() => browser.close().finally(() => server.stop()))
   const [http, https] = (await freePorts(2)) as [number, number]
   const flags = {

@@ -22,7 +22,7 @@ const createGuest = `guest create acme --domain partners.example --caller billin
 
 async function joinHost(name: string): Promise<ClusterProcess> {
   const acl = { enabled: true, tokens: { default: root, agent: root } }
-  const host = await ClusterProcess.start('north', {
+  const host = await ClusterProcess.startInsecure('north', {
     node_name: name,
     server: false,
     encrypt,

@@ -7,10 +7,10 @@ t.setTimeout(240_000)
 
 t.test('with port 0, discovery lists each proxy of a host', async t => {
   const encrypt = Buffer.alloc(32, 7).toString('base64')
-  const server = await ClusterProcess.start('dc1', { encrypt })
+  const server = await ClusterProcess.startInsecure('dc1', { encrypt })
   t.teardown(() => server.stop())
   const retry_join = [`127.0.0.1:${server.ports.server}`]
-  const host = await ClusterProcess.start('dc1', { node_name: 'host', server: false, encrypt, retry_join })
+  const host = await ClusterProcess.startInsecure('dc1', { node_name: 'host', server: false, encrypt, retry_join })
   t.teardown(() => host.stop())
   const bindAt = (address: string) =>
     server.api('PUT', '/v1/config', { Kind: 'proxy-defaults', Name: 'global', Config: { envoy_prometheus_bind_addr: address } })

@@ -10,7 +10,7 @@ import { statsdSink } from '../../support/statsd-sink.ts'
 import { eventually } from '../../support/until.ts'
 
 t.test('the metrics of a proxy go where proxy-defaults say', async t => {
-  const [cluster, app, sink] = await Promise.all([ClusterProcess.start('east'), startApp(), statsdSink(t)])
+  const [cluster, app, sink] = await Promise.all([ClusterProcess.startInsecure('east'), startApp(), statsdSink(t)])
   t.teardown(async () => {
     await cluster.stop()
     app.close()

@@ -25,7 +25,10 @@ function dashboardQueries() {
 
 /** In east, which Prometheus scrapes, web calls each of `called` five times a second. The sidecar of `job` reaches its agent through a relay. */
 async function startScene(t: Test, called: string[], interval?: string) {
-  const [east, west] = await Promise.all([ClusterProcess.start('east', { default_intention_policy: 'deny' }), ClusterProcess.start('west')])
+  const [east, west] = await Promise.all([
+    ClusterProcess.startInsecure('east', { default_intention_policy: 'deny' }),
+    ClusterProcess.startInsecure('west'),
+  ])
   const prometheus = await startPrometheus(east.directory, east.ports.http, interval)
   const delays = new Map<string, number>()
   const app = createServer(({ url = '' }, response) => setTimeout(() => response.end(), delays.get(url.slice(1)) ?? 0))

@@ -7,7 +7,7 @@ import { ClusterProcess, until } from '../../support/processes.ts'
 import { registerWeb } from '../../support/scenes/two-clusters.ts'
 
 t.setTimeout(180_000)
-const cluster = await ClusterProcess.start('east')
+const cluster = await ClusterProcess.startInsecure('east')
 t.teardown(() => cluster.stop())
 const [port] = (await freePorts(1)) as [number]
 

@@ -14,7 +14,7 @@ t.test('an anchor that is renewed unattended waits for guests', { skip: needsOpe
     const anchor = companyCa(dir, name)
     return writeIssuer(dir, anchor, companyCa(dir, `${name}-issuer`, { parent: anchor }))
   }
-  const west = await ClusterProcess.start('west', { connect: { ca_provider: 'files', ca_config: renew('first') } })
+  const west = await ClusterProcess.startInsecure('west', { connect: { ca_provider: 'files', ca_config: renew('first') } })
   t.teardown(() => west.stop())
   await west.api('PUT', '/v1/config', { Kind: 'mesh', Guests: { Domain: 'partners.example' } })
   await west.api('PUT', '/v1/isthmus/guests/acme', { Callers: [{ Name: 'billing', Certificates: [issue('billing').cert] }] })

@@ -63,7 +63,7 @@ await t.test('a guest becomes a peer by an explicit command', async t => {
   const stream = await scene.hold('api--acme', billing)
   t.equal(await status(), 200, 'the pin works until the token is used')
 
-  const acme = await ClusterProcess.start('acme')
+  const acme = await ClusterProcess.startInsecure('acme')
   t.teardown(() => acme.stop())
   await acme.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken: token })
   t.equal(await within('the stream ends', stream.ended), 'cut', 'the peering ends the open streams of the pin')

@@ -15,7 +15,7 @@ import { call, ClusterProcess, until, within } from '../../support/processes.ts'
 import { eastName, peer, westName } from '../../support/scenes/two-clusters.ts'
 
 t.setTimeout(300_000)
-const [scene, east] = await Promise.all([startGuestScene(), ClusterProcess.start('east')])
+const [scene, east] = await Promise.all([startGuestScene(), ClusterProcess.startInsecure('east')])
 t.teardown(() => Promise.all([scene.stop(), east.stop()]))
 const { must, file } = scene
 const [noisy, quiet] = [issue('noisy'), issue('quiet')]

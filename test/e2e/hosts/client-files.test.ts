@@ -10,13 +10,13 @@ t.setTimeout(600_000)
 const encrypt = Buffer.alloc(32, 7).toString('base64')
 
 t.test('a client joins by its file, and leaves when it is stopped unless it is told to stay', async t => {
-  const server = await ClusterProcess.start('west', { server: true, encrypt })
+  const server = await ClusterProcess.startInsecure('west', { server: true, encrypt })
   t.teardown(() => server.stop())
   const nodes = async () => ((await server.api('GET', '/v1/catalog/nodes')).json as { Node: string }[]).map(each => each.Node)
   const startClient = async (node_name: string, settings: object) => {
     const services = [{ name: `on-${node_name}`, port: 8080 }]
     const retry_join = [`127.0.0.1:${server.ports.server}`]
-    const client = await ClusterProcess.start('west', { node_name, services, server: false, retry_join, encrypt, ...settings })
+    const client = await ClusterProcess.startInsecure('west', { node_name, services, server: false, retry_join, encrypt, ...settings })
     t.teardown(() => client.stop())
     return client
   }

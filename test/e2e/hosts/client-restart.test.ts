@@ -13,11 +13,11 @@ t.setTimeout(600_000)
 const encrypt = Buffer.alloc(32, 7).toString('base64')
 
 t.test('the restart of a client agent loses no request to the services of its host', async t => {
-  const server = await ClusterProcess.start('west', { server: true, encrypt })
+  const server = await ClusterProcess.startInsecure('west', { server: true, encrypt })
   t.teardown(() => server.stop())
   const startClient = async (node_name: string) => {
     const retry_join = [`127.0.0.1:${server.ports.server}`]
-    const client = await ClusterProcess.start('west', { node_name, server: false, retry_join, encrypt })
+    const client = await ClusterProcess.startInsecure('west', { node_name, server: false, retry_join, encrypt })
     t.teardown(() => client.stop())
     return client
   }
@@ -78,10 +78,10 @@ t.test('the restart of a client agent loses no request to the services of its ho
 })
 
 t.test('a sidecar with --protocol restarts from the cache of its client agent while no server runs', async t => {
-  const server = await ClusterProcess.start('west', { server: true, encrypt })
+  const server = await ClusterProcess.startInsecure('west', { server: true, encrypt })
   t.teardown(() => server.stop())
   const retry_join = [`127.0.0.1:${server.ports.server}`]
-  const client = await ClusterProcess.start('west', { node_name: 'host', server: false, retry_join, encrypt })
+  const client = await ClusterProcess.startInsecure('west', { node_name: 'host', server: false, retry_join, encrypt })
   t.teardown(() => client.stop())
   const app = await startApp()
   t.teardown(() => (app.closeAllConnections(), app.close()))

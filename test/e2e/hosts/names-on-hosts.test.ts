@@ -13,7 +13,7 @@ import { checkSpeed } from '../../support/speed.ts'
 
 t.setTimeout(600_000)
 
-const server = await ClusterProcess.start('dc1')
+const server = await ClusterProcess.startInsecure('dc1')
 t.teardown(() => server.stop())
 const recursor = await startRecursor()
 t.teardown(() => recursor.close())

@@ -7,7 +7,7 @@ import { call, cliPath, ClusterProcess, start, until } from '../../support/proce
 
 t.setTimeout(900_000)
 
-const server = await ClusterProcess.start('dc1')
+const server = await ClusterProcess.startInsecure('dc1')
 t.teardown(() => server.stop())
 const [http] = (await freePorts(1)) as [number]
 const tokenFile = join(server.directory, 'join-token')

@@ -37,7 +37,7 @@ t.test('replicas on nodes of their own', async t => {
   const web = createServer((_, response) => response.end('web'))
   await new Promise<void>(resolve => web.listen(0, '127.0.0.1', resolve))
   const [upstream, sidecar, appPort, back] = (await freePorts(4)) as [number, number, number, number]
-  const cluster = await ClusterProcess.start('dc1', {
+  const cluster = await ClusterProcess.startInsecure('dc1', {
     default_intention_policy: 'allow',
     services: [
       {

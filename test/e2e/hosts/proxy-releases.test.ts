@@ -11,9 +11,9 @@ t.setTimeout(120_000)
 const root = '11111111-2222-4333-8444-555555555555'
 const encrypt = Buffer.alloc(32, 7).toString('base64')
 const acl = { enabled: true, default_policy: 'deny', tokens: { default: root, agent: root } }
-const server = await ClusterProcess.start('dc1', { encrypt, acl: { ...acl, tokens: { ...acl.tokens, initial_management: root } } })
+const server = await ClusterProcess.startInsecure('dc1', { encrypt, acl: { ...acl, tokens: { ...acl.tokens, initial_management: root } } })
 t.teardown(() => server.stop())
-const host = await ClusterProcess.start('dc1', {
+const host = await ClusterProcess.startInsecure('dc1', {
   node_name: 'host',
   server: false,
   encrypt,

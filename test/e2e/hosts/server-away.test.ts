@@ -88,7 +88,7 @@ t.test('hosts go on while their server is away', async t => {
       'another host takes the place of the server',
       async () => {
         await server.agent.stop()
-        const next = await ClusterProcess.start('dc1', { server: true, node_name: 'server', encrypt, bind_addr: '127.0.0.4' })
+        const next = await ClusterProcess.startInsecure('dc1', { server: true, node_name: 'server', encrypt, bind_addr: '127.0.0.4' })
         t.teardown(() => next.stop())
         await Promise.all([a, b].map(host => reconfigure(host, { retry_join: [`127.0.0.4:${next.ports.server}`] })))
         t.equal((await next.cli('snapshot', 'restore', backup)).code, 0)

@@ -19,11 +19,11 @@ const encrypt = randomBytes(32).toString('base64')
 for (const node_name of ['control', 'control.example.com'])
   t.test(`neither a node nor an ingress gateway of a partition is certified as ${node_name}`, async t => {
     const [https, Port, ready] = (await freePorts(3)) as [number, number, number]
-    const server = await ClusterProcess.start('dc1', { server: true, encrypt, node_name })
+    const server = await ClusterProcess.startInsecure('dc1', { server: true, encrypt, node_name })
     t.teardown(() => server.stop())
     await server.api('PUT', '/v1/partition', { Name: 'team' })
     const joining = { server: false, encrypt, partition: 'team', bind_addr: '127.0.0.2', retry_join: [`127.0.0.1:${server.ports.server}`] }
-    const host = await ClusterProcess.start('dc1', { ...joining, node_name: 'control' }, { https })
+    const host = await ClusterProcess.startInsecure('dc1', { ...joining, node_name: 'control' }, { https })
     t.teardown(() => host.stop())
     t.equal((await namesAt(https)).includes('DNS:control'), node_name !== 'control', 'a node gets its name unless a server has it')
     if (node_name === 'control') return

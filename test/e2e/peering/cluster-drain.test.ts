@@ -11,7 +11,7 @@ import { call, ClusterProcess, until } from '../../support/processes.ts'
 import { registerWeb } from '../../support/scenes/two-clusters.ts'
 
 t.setTimeout(600_000)
-const clusters = await Promise.all(['east', 'west', 'north'].map(name => ClusterProcess.start(name)))
+const clusters = await Promise.all(['east', 'west', 'north'].map(name => ClusterProcess.startInsecure(name)))
 t.teardown(() => Promise.all(clusters.map(each => each.stop())))
 const [east, west, north] = clusters as [ClusterProcess, ClusterProcess, ClusterProcess]
 const [api, rpc, db, named] = (await freePorts(4)) as [number, number, number, number]

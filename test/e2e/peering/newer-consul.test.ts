@@ -9,7 +9,7 @@ import { call, ClusterProcess, until } from '../../support/processes.ts'
 const dnsToken = '11111111-1111-4111-8111-111111111111'
 const logs = t.testdir()
 const encrypt = Buffer.alloc(32, 1).toString('base64')
-const cluster = await ClusterProcess.start('dc1', {
+const cluster = await ClusterProcess.startInsecure('dc1', {
   server: true,
   encrypt,
   acl: { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root', dns: dnsToken } },
@@ -60,7 +60,7 @@ t.test('a missing feature is refused by its name, unless its members are empty',
 t.test('DNS has its own token, on servers and client agents', async t => {
   t.match(await cli(`acl token create -templated-policy builtin/dns -secret ${dnsToken}`), /Templated Policies:\s+builtin\/dns/)
   const joining = { server: false, encrypt, retry_join: [`127.0.0.1:${cluster.ports.server}`], acl: { tokens: { agent: 'root' } } }
-  const client = await ClusterProcess.start('dc1', { ...joining, node_name: 'host', bind_addr: '127.0.0.2' })
+  const client = await ClusterProcess.startInsecure('dc1', { ...joining, node_name: 'host', bind_addr: '127.0.0.2' })
   t.teardown(() => client.stop())
   const lookUp = ({ ports }: ClusterProcess) => {
     const resolver = new Resolver()

@@ -11,7 +11,7 @@ t.setTimeout(600_000)
 const behindNat = (port: number) => ['--wan-address', `224.0.0.1:${port}`]
 
 async function scene(t: Test) {
-  const [east, west] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
+  const [east, west] = await Promise.all([ClusterProcess.startInsecure('east'), ClusterProcess.startInsecure('west')])
   const tenants = await Promise.all([
     ...['default', 'team-a', 'team-b'].map(name => Tenant.start({ port: east.ports.http }, name)),
     Tenant.start({ port: west.ports.http }),

@@ -5,7 +5,7 @@ import { ClusterProcess, until } from '../../support/processes.ts'
 import { admit, peer, reach, reachesState, Tenant, upstreamsTo } from '../../support/scenes/tenant.ts'
 
 t.setTimeout(600_000)
-const [east, west] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
+const [east, west] = await Promise.all([ClusterProcess.startInsecure('east'), ClusterProcess.startInsecure('west')])
 const [a, b, partner] = await Promise.all([
   Tenant.start({ port: east.ports.http }, 'team-a'),
   Tenant.start({ port: east.ports.http }, 'team-b'),

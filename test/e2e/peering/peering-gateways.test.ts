@@ -39,7 +39,7 @@ async function spend(east: Side, west: Side): Promise<void> {
 }
 
 async function scene(t: Test): Promise<{ east: Side; west: Side }> {
-  const clusters = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
+  const clusters = await Promise.all([ClusterProcess.startInsecure('east'), ClusterProcess.startInsecure('west')])
   t.teardown(() => Promise.all(clusters.map(each => each.stop())))
   const [east, west] = clusters.map((cluster, i): Side => ({ cluster, peer: i === 0 ? 'west' : 'east' })) as [Side, Side]
   for (const side of [east, west]) {

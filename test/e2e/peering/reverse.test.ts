@@ -10,7 +10,7 @@ import { registerWeb } from '../../support/scenes/two-clusters.ts'
 
 const app = createServer((_request, response) => response.end('api of west')).listen(0, '127.0.0.1')
 await once(app, 'listening')
-const [east, west] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
+const [east, west] = await Promise.all([ClusterProcess.startInsecure('east'), ClusterProcess.startInsecure('west')])
 t.teardown(async () => {
   await Promise.all([east.stop(), west.stop()])
   app.close()

@@ -17,7 +17,7 @@ import { registerWeb } from '../../support/scenes/two-clusters.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 t.setTimeout(900_000)
-const clusters = await Promise.all(['east', 'north', 'west'].map(name => ClusterProcess.start(name)))
+const clusters = await Promise.all(['east', 'north', 'west'].map(name => ClusterProcess.startInsecure(name)))
 t.teardown(() => Promise.all(clusters.map(each => each.stop())))
 const [east, north, west] = clusters as [ClusterProcess, ClusterProcess, ClusterProcess]
 const [cartPort, rpcPort, ...ports] = (await freePorts(8)) as [number, number, ...number[]]

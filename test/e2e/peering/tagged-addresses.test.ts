@@ -7,7 +7,7 @@ import { ClusterProcess, until } from '../../support/processes.ts'
 t.setTimeout(600_000)
 
 async function start(datacenter: string, config: Record<string, unknown>): Promise<ClusterProcess> {
-  const agent = await ClusterProcess.start(datacenter, config)
+  const agent = await ClusterProcess.startInsecure(datacenter, config)
   t.teardown(() => agent.stop())
   return agent
 }

@@ -16,7 +16,7 @@ t.test('callers use the healthy instance, and return when the others recover', a
   const scene = await startTwoClusters({ controlPlaneOnly: true, config: { encrypt } })
   t.teardown(() => scene.stop())
   const { east, west, apiPort: peerPort } = scene
-  const host = await ClusterProcess.start('west', {
+  const host = await ClusterProcess.startInsecure('west', {
     node_name: 'host',
     server: false,
     encrypt,

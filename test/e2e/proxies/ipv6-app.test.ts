@@ -12,7 +12,7 @@ if (!(await canListen('::1', 0))) {
   process.exit(0)
 }
 
-const cluster = await ClusterProcess.start('dc1')
+const cluster = await ClusterProcess.startInsecure('dc1')
 t.teardown(() => cluster.stop())
 const names = ['vite', 'child', 'down', 'sourced', 'forgotten'] as const
 const [exposed, ...free] = await freePorts(1 + 2 * names.length)

@@ -235,7 +235,7 @@ t.test('multiplexed calls count against the limit, and an agent that lost its da
 
 t.test('it follows a client agent, also without a server', async t => {
   const encrypt = randomBytes(32).toString('base64')
-  const server = await ClusterProcess.start('dc1', { node_name: 'server', server: true, encrypt })
+  const server = await ClusterProcess.startInsecure('dc1', { node_name: 'server', server: true, encrypt })
   t.teardown(() => server.stop())
   const host = await startSharedHost({ server: false, encrypt, retry_join: [`127.0.0.1:${server.ports.server}`] })
   t.teardown(() => host.stop())

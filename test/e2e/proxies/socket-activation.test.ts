@@ -8,7 +8,7 @@ import { call, cliPath, ClusterProcess, until, within } from '../../support/proc
 import { registerWeb } from '../../support/scenes/two-clusters.ts'
 
 t.test('sockets of systemd are used', { skip: process.platform === 'win32' }, async t => {
-  const east = await ClusterProcess.start('east')
+  const east = await ClusterProcess.startInsecure('east')
   t.teardown(() => east.stop())
   const [admin] = (await freePorts(1)) as [number]
   // The test listens in place of systemd, and never accepts.

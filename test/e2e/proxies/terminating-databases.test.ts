@@ -182,7 +182,7 @@ for (const database of databases) {
     const mint = new Mint()
     const folder = temporaryDirectory('databases')
     chmodSync(folder, 0o755)
-    const [cluster, zone] = await Promise.all([ClusterProcess.start('east'), startZoneServer()])
+    const [cluster, zone] = await Promise.all([ClusterProcess.startInsecure('east'), startZoneServer()])
     t.teardown(async () => {
       await Promise.all([...cluster.proxies.values()].map(each => each.stop('SIGKILL')))
       await cluster.stop()

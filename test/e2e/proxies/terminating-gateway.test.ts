@@ -18,7 +18,11 @@ import { startZoneServer } from '../../support/network/zone-server.ts'
 
 t.setTimeout(300_000)
 const mint = new Mint()
-const [east, west, zone] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west'), startZoneServer()])
+const [east, west, zone] = await Promise.all([
+  ClusterProcess.startInsecure('east'),
+  ClusterProcess.startInsecure('west'),
+  startZoneServer(),
+])
 const servers: Server[] = []
 t.teardown(async () => {
   await Promise.all([east, west].flatMap(({ proxies }) => [...proxies.values()].map(each => each.stop('SIGKILL'))))

@@ -7,7 +7,7 @@ import { call, ClusterProcess, until } from '../../support/processes.ts'
 const root = '11111111-2222-3333-4444-555555555555'
 
 t.test('a gateway acts only for linked services that its token may write', { timeout: 120_000 }, async t => {
-  const cluster = await ClusterProcess.start('dc1', {
+  const cluster = await ClusterProcess.startInsecure('dc1', {
     acl: { enabled: true, default_policy: 'deny', tokens: { initial_management: root } },
   })
   t.teardown(() => cluster.stop())

@@ -79,7 +79,7 @@ async function carried(port: number, appPort: number): Promise<PacedTraffic> {
 t.setTimeout(300_000)
 
 t.test('no request fails while the mode changes', async t => {
-  const cluster = await ClusterProcess.start('dc1', { acl: { default_policy: 'deny' }, log_level: 'error' })
+  const cluster = await ClusterProcess.startInsecure('dc1', { acl: { default_policy: 'deny' }, log_level: 'error' })
   t.teardown(() => cluster.stop())
   const app = start(process.execPath, [
     '-e',

@@ -6,7 +6,7 @@ import { ClusterProcess, until } from '../../support/processes.ts'
 const root = '11111111-2222-3333-4444-555555555555'
 
 t.test('the report names a proxy that connected before it began, and commands warn once it is refused', async t => {
-  const cluster = await ClusterProcess.start('dc1', { acl: { default_policy: 'deny' } })
+  const cluster = await ClusterProcess.startInsecure('dc1', { acl: { default_policy: 'deny' } })
   t.teardown(() => cluster.stop())
   await cluster.api('PUT', '/v1/agent/service/register', { Name: 'api', Port: 9, Connect: { SidecarService: {} } })
   await cluster.proxy('api', 'sidecar', '--for', 'api')

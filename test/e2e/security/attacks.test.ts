@@ -40,7 +40,7 @@ t.test('a sidecar and a gateway under attack', async t => {
   const scene = await startTwoClusters()
   t.teardown(() => scene.stop())
   const { east, west } = scene
-  const south = await ClusterProcess.start('south')
+  const south = await ClusterProcess.startInsecure('south')
   t.teardown(() => south.stop())
   const mint = new Mint()
 

@@ -100,7 +100,7 @@ t.test('clusters whose mesh CAs are intermediates', async t => {
   const start = async (name: string, id: string) => {
     const { keyPem, certPem } = await issuingCa(`${id}.consul`)
     const tls = { internal_rpc: { cert_file: served.certPath, key_file: served.keyPath } }
-    const cluster = await ClusterProcess.start(name, { tls, connect: { ca_config: { private_key: keyPem, root_cert: certPem } } })
+    const cluster = await ClusterProcess.startInsecure(name, { tls, connect: { ca_config: { private_key: keyPem, root_cert: certPem } } })
     t.teardown(() => cluster.stop())
     return cluster
   }

@@ -62,7 +62,7 @@ await sidecar('server', `--as web --node web--own --port 9 --upstream api:${upst
 await isthmus('intention create web api')
 await isthmus('intention create api db')
 begin('server', `gateway --address 127.0.0.1:${gateway}`)
-const east = await ClusterProcess.start('east')
+const east = await ClusterProcess.startInsecure('east')
 t.teardown(() => east.stop())
 const PeeringToken = /^eyJ.*/m.exec((await isthmus('peering generate-token --name east')).output)![0]
 await east.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken })

@@ -9,9 +9,9 @@ import { call, ClusterProcess, until } from '../../support/processes.ts'
 
 const encrypt = randomBytes(32).toString('base64')
 const acl = { enabled: true, default_policy: 'deny', tokens: { initial_management: 'root', agent: 'root' } }
-const server = await ClusterProcess.start('dc1', { server: true, encrypt, acl })
+const server = await ClusterProcess.startInsecure('dc1', { server: true, encrypt, acl })
 const joining = { server: false, encrypt, retry_join: [`127.0.0.1:${server.ports.server}`], acl: { tokens: { agent: 'root' } } }
-const client = await ClusterProcess.start('dc1', { ...joining, node_name: 'host', bind_addr: '127.0.0.2' })
+const client = await ClusterProcess.startInsecure('dc1', { ...joining, node_name: 'host', bind_addr: '127.0.0.2' })
 t.teardown(() => Promise.all([client.stop(), server.stop()]))
 
 for (const [name, at] of Object.entries({ 'a client agent': client, 'a server': server })) {
@@ -61,7 +61,7 @@ for (const [name, at] of Object.entries({ 'a client agent': client, 'a server': 
 }
 
 t.test('a restore into a new cluster keeps the token of a registration', async t => {
-  const fresh = await ClusterProcess.start('dc1', { acl })
+  const fresh = await ClusterProcess.startInsecure('dc1', { acl })
   t.teardown(() => fresh.stop())
   const put = ({ ports }: ClusterProcess, path: string, body: object, token = 'root') =>
     call(ports.http, `/v1/${path}`, { method: 'PUT', body, headers: { 'x-consul-token': token } })

@@ -127,6 +127,6 @@ t.test('the provider vault', { skip, timeout: 900_000 }, async t => {
 
   await t.test('a new cluster does not start without its issuer', async t => {
     const connect = { ca_provider: 'vault', ca_config: { address: vault.address, root_pki_path: 'west', token: 'wrong' } }
-    await t.rejects(ClusterProcess.start('north', { connect }), { message: /west\/root\/sign-intermediate: status 403/ })
+    await t.rejects(ClusterProcess.startInsecure('north', { connect }), { message: /west\/root\/sign-intermediate: status 403/ })
   })
 })

@@ -177,7 +177,12 @@ t.test('a sidecar that is down is named, because it may start from its cache', a
 
 t.test('behind a client agent, each process of a proxy must confirm, and a cut link is named', { skip: needsProc() }, async t => {
   const link = await startRelay(t, west.ports.server)
-  const node = await ClusterProcess.start('west', { node_name: 'far', server: false, retry_join: [`127.0.0.1:${link.port}`], encrypt })
+  const node = await ClusterProcess.startInsecure('west', {
+    node_name: 'far',
+    server: false,
+    retry_join: [`127.0.0.1:${link.port}`],
+    encrypt,
+  })
   t.teardown(() => node.stop())
   const [Port] = await freePorts(1)
   await node.api('PUT', '/v1/agent/service/register', { Name: 'jobs', Port, Connect: { SidecarService: {} } })

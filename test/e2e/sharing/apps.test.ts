@@ -23,9 +23,12 @@ t.setTimeout(600_000)
 async function startCluster(name: string, acl?: object) {
   const encrypt = randomBytes(32).toString('base64')
   const tokens = { default: rootToken, agent: rootToken }
-  const server = await ClusterProcess.start(name, { encrypt, acl: acl && { ...acl, tokens: { ...tokens, initial_management: rootToken } } })
+  const server = await ClusterProcess.startInsecure(name, {
+    encrypt,
+    acl: acl && { ...acl, tokens: { ...tokens, initial_management: rootToken } },
+  })
   const retry_join = [`127.0.0.1:${server.ports.server}`]
-  const client = await ClusterProcess.start(name, {
+  const client = await ClusterProcess.startInsecure(name, {
     node_name: 'client',
     server: false,
     encrypt,

@@ -9,7 +9,7 @@ import { call, ClusterProcess, until } from '../../support/processes.ts'
 import { exchange, peer, registerWeb, westName, eastName } from '../../support/scenes/two-clusters.ts'
 
 t.setTimeout(180_000)
-const [east, west] = await Promise.all([ClusterProcess.start('east'), ClusterProcess.start('west')])
+const [east, west] = await Promise.all([ClusterProcess.startInsecure('east'), ClusterProcess.startInsecure('west')])
 t.teardown(() => Promise.all([east.stop(), west.stop()]))
 
 async function portOf(server: Server): Promise<number> {

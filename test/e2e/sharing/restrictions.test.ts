@@ -5,7 +5,7 @@ import { call, ClusterProcess, until } from '../../support/processes.ts'
 t.setTimeout(600_000)
 
 t.test('restrictions that no proxy would enforce', async t => {
-  const cluster = await ClusterProcess.start('east')
+  const cluster = await ClusterProcess.startInsecure('east')
   t.teardown(() => cluster.stop())
   const put = (path: string, body: object) => cluster.api('PUT', `/v1/${path}`, body, true)
   const EnvoyExtensions = [{ Name: 'builtin/ext-authz' }]
@@ -65,12 +65,12 @@ t.test('a check in a configuration file needs permission, on a server and on a c
       check('of-web', { service_id: 'web' }),
     ],
   }
-  const server = await ClusterProcess.start('east', { ...files, acl: { ...acl, tokens: { initial_management: root } } })
+  const server = await ClusterProcess.startInsecure('east', { ...files, acl: { ...acl, tokens: { initial_management: root } } })
   t.teardown(() => server.stop())
   const headers = { 'X-Consul-Token': root }
   await call(server.ports.http, '/v1/acl/token', { method: 'PUT', headers, body: { SecretID: none } })
   const joining = { node_name: 'host', server: false, retry_join: [`127.0.0.1:${server.ports.server}`] }
-  const host = await ClusterProcess.start('east', { ...files, ...joining, acl: { ...acl, tokens: { agent: root } } })
+  const host = await ClusterProcess.startInsecure('east', { ...files, ...joining, acl: { ...acl, tokens: { agent: root } } })
   t.teardown(() => host.stop())
   for (const node of ['east-1', 'host']) {
     const ids = await until(

@@ -16,7 +16,7 @@ const second = createServer((request, response) => (request.url === '/hold' ? re
 const echo = createTcpServer({ allowHalfOpen: true }, socket => socket.on('error', () => {}).pipe(socket))
 for (const app of [second, echo]) await once(app.listen(0, '127.0.0.1').unref(), 'listening')
 const [secondPort, echoPort] = [second, echo].map(app => (app.address() as AddressInfo).port) as [number, number]
-const [scene, east] = await Promise.all([startGuestScene([], {}, { apps: { db: echoPort } }), ClusterProcess.start('east')])
+const [scene, east] = await Promise.all([startGuestScene([], {}, { apps: { db: echoPort } }), ClusterProcess.startInsecure('east')])
 t.teardown(() => Promise.all([scene.stop(), east.stop()]).then(() => second.closeAllConnections()))
 const { west } = scene
 const [apiPort, aliasPort] = (await freePorts(2)) as [number, number]

@@ -7,7 +7,7 @@ import { freePorts } from '../../support/free-ports.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'
 import { exchange, registerWeb } from '../../support/scenes/two-clusters.ts'
 
-const [west, east] = [await ClusterProcess.start('west'), await ClusterProcess.start('east')]
+const [west, east] = [await ClusterProcess.startInsecure('west'), await ClusterProcess.startInsecure('east')]
 t.teardown(() => Promise.all([west.stop(), east.stop()]))
 const cli = (words: string) => west.cli(...words.split(' '))
 function withFile(command: string, document: object) {

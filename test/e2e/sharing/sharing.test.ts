@@ -23,7 +23,7 @@ const apps = {
   rpc: ['grpc', createHttp2Server({ settings: { maxConcurrentStreams: 2 } }, serve)],
   db: ['tcp', createTcpServer(socket => socket.on('error', () => {}).pipe(socket))],
 } as const
-const west = await ClusterProcess.start('west')
+const west = await ClusterProcess.startInsecure('west')
 t.teardown(() => west.stop())
 const config = (entry: object) => west.api('PUT', '/v1/config', entry)
 const cli = (words: string) => west.cli(...words.split(' '))
@@ -41,7 +41,7 @@ for (const [name, [protocol, app]] of Object.entries(apps)) {
 }
 
 async function partner(PeerName: string) {
-  const cluster = await ClusterProcess.start(PeerName)
+  const cluster = await ClusterProcess.startInsecure(PeerName)
   t.teardown(() => cluster.stop())
   await cluster.api('POST', '/v1/peering/establish', {
     PeerName: 'west',

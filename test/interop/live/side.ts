@@ -73,8 +73,8 @@ export class Side {
     const cluster = await (name === 'Consul'
       ? ConsulProcess.start('omega')
       : name === 'Envoys'
-        ? ClusterProcess.start('omega', config, { grpc })
-        : ClusterProcess.start('alpha', config))
+        ? ClusterProcess.startInsecure('omega', config, { grpc })
+        : ClusterProcess.startInsecure('alpha', config))
     const side = new Side(
       name,
       cluster,

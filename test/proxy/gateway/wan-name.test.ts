@@ -20,7 +20,7 @@ t.test('readiness does not depend on the WAN name', { skip }, async t => {
     writeFileSync(join(directory, name), text)
     execFileSync('mount', ['--bind', join(directory, name), `/etc/${name}`])
   }
-  const cluster = await ClusterProcess.start('west')
+  const cluster = await ClusterProcess.startInsecure('west')
   t.teardown(() => cluster.stop())
   const ready = (name: string, port: number) =>
     cluster.proxy(name, 'gateway', '--name', name, '--address', `127.0.0.1:${port}`, '--wan-address', `${name}.test:${port}`)

@@ -73,7 +73,7 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
   launch('host')
   launch('api')
   begin('server', `gateway --address 127.0.0.1:${gateway}`)
-  const east = await ClusterProcess.start('east')
+  const east = await ClusterProcess.startInsecure('east')
   t.teardown(() => east.stop())
   await east.api('POST', '/v1/peering/establish', { PeerName: 'west', PeeringToken: await token('peering generate-token --name east') })
   await eventually('api runs', async () => running.api.child.exitCode !== null || running.api.log().includes('is running'))

@@ -58,7 +58,7 @@ export async function startGuestScene(gatewayFlags: string[] = [], config: Recor
   })
   const apps = { api: ['http', api], rpc: ['grpc', createHttp2Server(serve)], db: ['tcp', createTcpServer()] } as const
   const directory = temporaryDirectory('guests')
-  const west = await ClusterProcess.start('west', config, ports.agent)
+  const west = await ClusterProcess.startInsecure('west', config, ports.agent)
   const [port] = (await freePorts(1)) as [number]
   const startGateway = () => west.proxy('gateway', 'gateway', '--address', `127.0.0.1:${port}`, '--drain-time', '0', ...gatewayFlags)
   const [gateway] = await Promise.all([

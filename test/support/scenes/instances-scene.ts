@@ -15,8 +15,8 @@ export type Programs = Partial<Record<'east' | 'west' | 'web' | 'gateway' | 'sid
 
 export async function startInstancesScene(t: Test, programs: Programs = {}) {
   const [east, west] = await Promise.all([
-    ClusterProcess.start('east', {}, {}, programs.east),
-    ClusterProcess.start('west', {}, {}, programs.west),
+    ClusterProcess.startInsecure('east', {}, {}, programs.east),
+    ClusterProcess.startInsecure('west', {}, {}, programs.west),
   ])
   t.teardown(() => Promise.all([east.stop(), west.stop()]))
   const [api, alias, own, gatewayPort] = (await freePorts(4)) as [number, number, number, number]

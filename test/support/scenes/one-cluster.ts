@@ -17,7 +17,7 @@ export interface OneCluster {
 export async function startOneCluster(flags: (name: string) => string[] = () => []): Promise<OneCluster> {
   const app = await startApp()
   const appPort = (app.address() as AddressInfo).port
-  const cluster = await ClusterProcess.start('east')
+  const cluster = await ClusterProcess.startInsecure('east')
   const stop = async () => {
     await cluster.stop()
     app.closeAllConnections()

@@ -10,7 +10,7 @@ export const rootToken = '00000000-0000-4000-8000-000000000001'
 export type SharedHost = Awaited<ReturnType<typeof startSharedHost>>
 
 export async function startSharedHost(config: Record<string, unknown> = {}) {
-  const cluster = await ClusterProcess.start('dc1', config)
+  const cluster = await ClusterProcess.startInsecure('dc1', config)
   const held: ServerResponse[] = []
   const app = createServer({ keepAliveTimeout: 0 }, (request, response) => {
     if (request.url === '/hold') held.push(response)

@@ -36,7 +36,7 @@ export async function startThreeHosts(): Promise<ThreeHosts> {
     for (const app of apps) app.close().closeAllConnections()
   }
   const startHost = async (node: string, config: Record<string, unknown>) => {
-    const host = await ClusterProcess.start('dc1', { node_name: node, encrypt, ...config })
+    const host = await ClusterProcess.startInsecure('dc1', { node_name: node, encrypt, ...config })
     hosts.push(host)
     return host
   }

@@ -74,8 +74,8 @@ export async function startTwoClusters(options: SceneOptions = {}): Promise<TwoC
   })
   await Promise.all([api, db].map(server => new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))))
   const [east, west] = await Promise.all([
-    ClusterProcess.start('east', options.config, {}, options.program),
-    ClusterProcess.start('west', options.config, {}, options.program),
+    ClusterProcess.startInsecure('east', options.config, {}, options.program),
+    ClusterProcess.startInsecure('west', options.config, {}, options.program),
   ])
   const [apiPort, dbPort, westGatewayPort] = (await freePorts(3)) as [number, number, number]
 

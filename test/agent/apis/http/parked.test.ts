@@ -31,7 +31,7 @@ function park(port: number, service: number, index: number): Promise<Socket> {
 }
 
 t.test(`${parked} parked blocking queries are cheap, and a change wakes its own at once`, { skip: needsProc() }, async t => {
-  const cluster = await ClusterProcess.start('dc1', { limits: { http_max_conns_per_client: parked + 100 } })
+  const cluster = await ClusterProcess.startInsecure('dc1', { limits: { http_max_conns_per_client: parked + 100 } })
   t.teardown(() => cluster.stop())
   const { http } = cluster.ports
   const pid = cluster.agent.child.pid!

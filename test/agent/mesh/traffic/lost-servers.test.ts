@@ -16,7 +16,7 @@ t.test('top names a lost member of etcd and a lost server', { skip, timeout: 600
     await etcd.close()
   })
   const shared = { encrypt: Buffer.alloc(32, 1).toString('base64'), store: { etcd: { endpoints: etcd.endpoints } } }
-  for (const name of ['s1', 's2']) servers.push(await ClusterProcess.start('east', { ...shared, node_name: name }))
+  for (const name of ['s1', 's2']) servers.push(await ClusterProcess.startInsecure('east', { ...shared, node_name: name }))
   const cli = against(`127.0.0.1:${servers[1]!.ports.http}`)
   const shows = async (text: RegExp) => {
     const isShown = async () => {

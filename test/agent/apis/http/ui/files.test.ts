@@ -20,7 +20,7 @@ t.test('the UI is off unless it is enabled, or the agent runs with --dev', async
 })
 
 t.test('the bundled program finds the files that it serves', async t => {
-  const cluster = await ClusterProcess.start('east', { ui_config: { enabled: true } })
+  const cluster = await ClusterProcess.startInsecure('east', { ui_config: { enabled: true } })
   t.teardown(() => cluster.stop())
   t.match(await call(cluster.ports.http, '/ui/'), { status: 200, text: /<!doctype html>/i })
 })

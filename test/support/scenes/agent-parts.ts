@@ -1,6 +1,6 @@
 /**
- * A complete agent for tests, wired by agent.ts, with a store in a temporary directory and free loopback ports. `close` removes everything. `agentWithHttp`
- * also starts the HTTP server; other servers are started by the tests that need them.
+ * A complete agent for tests, wired by agent.ts, with `secure = false`, a store in a temporary directory and free loopback ports. `close` removes
+ * everything. `agentWithHttp` also starts the HTTP server; other servers are started by the tests that need them.
  */
 import { wireAgent } from '../../../src/agent/server-agent.ts'
 import { type AgentConfig, loadConfig } from '../../../src/agent/config/load.ts'

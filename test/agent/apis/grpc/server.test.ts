@@ -66,7 +66,7 @@ void t.test('authenticated peers do not count against the limit of connections',
   const grpc = new GrpcPort(cluster.peerings)
   t.teardown(() => grpc.close())
   const listener = grpc.follow(createServer())
-  const port = await listen(listener, '127.0.0.1', 0, 'grpc')
+  const port = await listen(listener, '127.0.0.1', 0, 'gRPC')
   let admitted = 0
   const isDropped = once(listener, 'drop')
   const dial = () => connect(port, '127.0.0.1').on('error', () => {})

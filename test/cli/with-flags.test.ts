@@ -74,17 +74,14 @@ await t.test('a step that changes a cluster has the connection flags', async t =
   )
 })
 
-/** The last words before the steps that need a scene of their own: a third cluster, a lost proxy, `up --dns`, or no guest domain. */
-const withoutCase = ['new partner', 'one with', 'the gateways', 'import it', 'it with']
-
-await t.test('a step that changes a cluster has a case in command-advice.test.ts', async t => {
-  const cases = readFileSync('test/e2e/diagnostics/command-advice.test.ts', 'utf8')
+await t.test('a step that changes a cluster has a case in an end-to-end test', async t => {
+  const cases = ['diagnostics/command-advice', 'up-dns'].map(name => readFileSync(`test/e2e/${name}.test.ts`, 'utf8')).join()
   const leadIn = new RegExp(String.raw`(\w+ \w+)(?: \$\{\w+\})?: (?:${changes}|\$\{(?:command|change|share))`, 'g')
   const leadIns = commandLines
     .filter(line => line.includes('sameAgent}'))
     .flatMap(line => Array.from(line.matchAll(leadIn), found => found[1]!))
   const missing = new Set(leadIns.filter(words => !cases.includes(`${words}/`)))
-  t.strictSame([...missing].sort(), withoutCase.toSorted(), 'the pattern of a case ends with the words before each other step')
+  t.strictSame([...missing], [], 'the pattern of a case ends with the words before each step')
 })
 
 await t.test('advice writes its commands with the tag isthmus, so that the CLI needs no search for them', async t => {

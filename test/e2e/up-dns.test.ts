@@ -5,6 +5,7 @@ import t from 'tap'
 import { captureAddress } from '../../src/mesh/plan/transparent.ts'
 import { needsProgram } from '../support/needs.ts'
 import { until } from '../support/processes.ts'
+import { advised } from '../support/scenes/advised.ts'
 import { needsMachines, startMachine, stopMachines } from '../support/scenes/up-machines.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
@@ -56,6 +57,8 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
   })
 
   await t.test('lookups give addresses that can be called', async t => {
+    await vendor.must(advised((await vendor.run('resolve db@acme')).stderr, /To import it/))
+    t.equal(await curl('http://db.virtual.acme.consul:5432'), 'acme 200', 'the step that resolve advises opens the name')
     await vendor.must('import db@acme --for host --host db.acme.example')
     t.equal(await curl('http://db.acme.example:5432'), 'acme 200', 'an imported host works once the command has returned')
     t.match(vendor.shell('getent ahostsv6 db.acme.example || getent hosts db.acme.example'), '::ffff:24', 'IPv6 lookups end here too')

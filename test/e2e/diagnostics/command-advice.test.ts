@@ -9,6 +9,7 @@ import { call, until } from '../../support/processes.ts'
 import { file } from '../../support/scenes/advice-scene.ts'
 import { advised } from '../../support/scenes/advised.ts'
 import { ended, type Site, startCommandScene } from '../../support/scenes/command-scene.ts'
+import { startDefaultAgent } from '../../support/scenes/default-agent.ts'
 import { hostNamed } from '../../support/scenes/up-hosts.ts'
 
 t.setTimeout(600_000)
@@ -17,7 +18,7 @@ if (skip) {
   t.plan(0, skip)
   process.exit(0)
 }
-const { acme, plain, host, appPort, working } = await startCommandScene(t)
+const { acme, plain, host, sidecar, appPort, working } = await startCommandScene(t)
 
 /** A command, or a function. */
 type Step = string | (() => Promise<unknown>)
@@ -201,6 +202,13 @@ function casesAt(at: Site, other: Site): Record<string, Case> {
       advice: /To end the drain/,
       shows: [`drain --end api --peer ${peer}`, /There is no drain/],
     },
+    'guest configure, without a domain': {
+      isCore: true,
+      steps: ['guest configure'],
+      advice: /Set it with/,
+      fill: { DOMAIN: 'partners.example' },
+      shows: ['guest configure', /Domain: +partners\.example/],
+    },
     'guest list, without guests': {
       steps: ['guest configure --domain partners.example', 'guest list'],
       advice: /To add one/,
@@ -334,6 +342,43 @@ await t.test('only the inviter is advised to invite again', async t => {
   const newer = file(await acme.must('invite plain --renew'))
   t.match(await plain.follow(await plain.run(`accept ${newer}`), /To use a newer invitation/, { FILE: newer }), 'Connected', 'accept')
   t.ok(await differOnly(plain), 'all access stays')
+})
+
+await t.test("a new partner with another partner's name gets none of its access", async t => {
+  const namesake = await startDefaultAgent(t, 'namesake', 'datacenter = "acme"')
+  const invitation = file(await namesake.run('invite plain'))
+  const fill = { FILE: invitation, OTHER_NAME: 'second' }
+  t.match(await plain.follow(await plain.run(`accept ${invitation}`), /For a new partner/, fill), 'Connected to second.')
+  t.notMatch(await plain.must('share'), 'second', 'nothing is shared with it')
+  t.ok(await differOnly(plain), 'the first partner keeps its access')
+  await plain.must('peering offboard --name second')
+})
+
+await t.test('a pending peering connects with a new token', async t => {
+  const late = await startDefaultAgent(t, 'late', 'datacenter = "late"')
+  await plain.must('peering generate-token --name late')
+  const fill = { ' and establish the peering there again': '' }
+  const token = await plain.follow(await plain.run('peering read --name late'), /a new one with/, fill)
+  await late.run(`peering establish --name plain --peering-token ${token.split('\n')[0]}`)
+  t.ok(await until('it is active', async () => /State: +ACTIVE/.test(await plain.must('peering read --name late'))))
+  await plain.must('peering offboard --name late')
+})
+
+await t.test('a peer is cut off at the gateways while a sidecar confirms nothing', { skip: onlyDeep }, async t => {
+  t.teardown(async () => {
+    sidecar.child.kill('SIGCONT')
+    await reset(plain, acme)
+  })
+  sidecar.child.kill('SIGSTOP')
+  await plain.exactly(advised(await plain.run('unshare api --with web@acme'), /off at the gateways/))
+  // A call that passed the gateway would wait for the stopped sidecar, and get 504.
+  const outcome = await call(acme.ports.web, '/v1').then(
+    ({ status }) => String(status),
+    (error: NodeJS.ErrnoException) => error.code,
+  )
+  t.match(outcome, /^(?:403|503|ECONNRESET)$/, 'the call is refused')
+  sidecar.child.kill('SIGCONT')
+  t.ok(await differOnly(plain, /in (host read|web)/), 'only the calls of that peer have ended')
 })
 
 await t.test('new keys restore all access', { skip: onlyDeep }, async t => {

@@ -78,7 +78,7 @@ export async function startCommandScene(t: Teardown) {
   const app = { SERVICE: 'api', 'localhost:PORT': `127.0.0.1:${appPort} --source-address 127.0.0.6` }
   const sharedByAcme = await acme.follow(invited, /Next/, app)
   await acme.must('share api --with web@plain')
-  plain.start(`sidecar --as api --port ${appPort} --protocol http --source-address 127.0.0.6 ${plain.flag}`)
+  const sidecar = plain.start(`sidecar --as api --port ${appPort} --protocol http --source-address 127.0.0.6 ${plain.flag}`)
   await until('api is registered', async () => (await plain.must('catalog services')).includes('api-sidecar-proxy'))
   const sharedByPlain = await plain.follow(accepted, /or:/, { ITS_SERVICE: 'web', SERVICE: 'api' })
   plain.start(advised(sharedByPlain, /start one/, { 'HOST:PORT': `127.0.0.1:${gatewayPort}` }))
@@ -120,7 +120,7 @@ export async function startCommandScene(t: Teardown) {
     )
     return (await Promise.all(made)).flat()
   }
-  return { acme, plain, host, appPort, working }
+  return { acme, plain, host, sidecar, appPort, working }
 }
 
 /** Waits for a process of `Site.start`, and returns its exit code and output. */

@@ -46,6 +46,11 @@ export class ClusterGuard {
     if (!self.isTemporary) this.#known?.save(this.#cluster!)
   }
 
+  /** True if the latest snapshot was refused. The log then has the remedy. */
+  get isRefusing(): boolean {
+    return this.#problem !== undefined
+  }
+
   /** Returns why the snapshot must not be used, if so. A proxy that was just restarted may move to another partition of its cluster. */
   refusal(resources: Resources, isRestarted: boolean): string | undefined {
     const [problem, advice] = this.#conflict(resources, isRestarted) ?? []

@@ -220,7 +220,8 @@ export class Control {
     if (this.permanentError) return this.permanentError.error
     if (!this.#plan) {
       if (this.#client.isReceiving) return undefined
-      return new MeshError('unavailable', `no snapshot from the agent at ${at} (${this.problem}): start it, or correct the address`)
+      const step = this.#guard.isRefusing ? 'take the step that the log names' : 'start it, or correct the address'
+      return new MeshError('unavailable', `no snapshot from the agent at ${at} (${this.problem}): ${step}`)
     }
     const { failure } = this.#leaf
     return failure === undefined ? undefined : new MeshError('unavailable', `no leaf certificate from the agent at ${at}: ${failure}`)

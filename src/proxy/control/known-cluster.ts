@@ -14,6 +14,11 @@ import { makeCacheDirectory } from './cache.ts'
 const Cluster = z.object({ trustDomain: z.string(), generation: z.number() })
 export type Cluster = z.infer<typeof Cluster>
 
+/** The name includes the host's, because hosts of different clusters may share a home directory, and their agents one loopback address. */
+export function knownClusterFile(directory: string): string {
+  return join(directory, `cluster-${encodeURIComponent(hostname())}.json`)
+}
+
 export class KnownCluster {
   readonly #directory: () => string | undefined
   readonly #logger: Logger
@@ -28,8 +33,7 @@ export class KnownCluster {
 
   get file(): string | undefined {
     const directory = this.#directory()
-    // Hosts of different clusters may share a home directory, and their agents have the same loopback address.
-    return directory && join(directory, `cluster-${encodeURIComponent(hostname())}.json`)
+    return directory && knownClusterFile(directory)
   }
 
   load(): Cluster | undefined {

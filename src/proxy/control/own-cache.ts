@@ -32,8 +32,7 @@ export class OwnCache {
   /** Undefined if the user has no home directory. */
   get directory(): string | undefined {
     const { agent, env = process.env } = this.#options
-    const base = baseDirectory(env)
-    return base && join(base, `proxies-${createHash('sha256').update(agent()).digest('hex').slice(0, 12)}`)
+    return ownCacheDirectory(agent(), env)
   }
 
   /** Loads the cached certificate, without creating the directory. */
@@ -65,6 +64,12 @@ export class OwnCache {
       return undefined
     }
   }
+}
+
+/** Returns the directory of this user's proxies of the agent at a URL. */
+export function ownCacheDirectory(agent: string, env: Readonly<Record<string, string | undefined>>): string | undefined {
+  const base = baseDirectory(env)
+  return base && join(base, `proxies-${createHash('sha256').update(agent).digest('hex').slice(0, 12)}`)
 }
 
 /** Returns the user's cache directory. systemd sets CACHE_DIRECTORY for a unit with `CacheDirectory=`. */

@@ -419,3 +419,21 @@ await t.test('a host that is down starts again with its calls', { skip: onlyDeep
   t.teardown(() => supervisor.stop())
   t.ok(await differOnly(acme), 'the calls are as before')
 })
+
+await t.test('a purged host starts anew, and its sidecars serve the new cluster', async t => {
+  const runSidecar = async () => {
+    const running = acme.start(`sidecar --as spare --port ${appPort} ${acme.flag}`)
+    await until(
+      'the sidecar is ready or refuses',
+      async () => /is running|another cluster/.test(running.log()) || running.child.exitCode !== null,
+    )
+    await running.stop()
+    return running.log()
+  }
+  await host.up()
+  t.match(await runSidecar(), 'is running', 'the sidecar serves the first cluster')
+  await host.must('down --purge --yes')
+  await host.stop()
+  await host.up()
+  t.match(await runSidecar(), 'is running', 'it serves the next one')
+})

@@ -1,7 +1,7 @@
 /** `isthmus down`: stops what `isthmus up` has started. With --purge, it also ends the partnerships and deletes the host's data. */
 import type { Command } from 'commander'
 import { statSync } from 'node:fs'
-import { rmdir } from 'node:fs/promises'
+import { rm, rmdir } from 'node:fs/promises'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { apiPath } from '../../../api-client/api-path.ts'
@@ -9,6 +9,8 @@ import { messageOf } from '../../../lib/errors.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { shellWord } from '../../../lib/text/shell-word.ts'
 import { UserError } from '../../../lib/user-error.ts'
+import { knownClusterFile } from '../../../proxy/control/known-cluster.ts'
+import { ownCacheDirectory } from '../../../proxy/control/own-cache.ts'
 import { offboardPath } from '../../../wire/sharing/access-report.ts'
 import { say } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
@@ -65,6 +67,9 @@ export function registerDown(program: Command, context: CliContext): void {
       runner.uninstall()
       endOwnNames('remove')
       host.remove()
+      // This user's own sidecars would otherwise refuse the cluster of the next `up`.
+      const cache = ownCacheDirectory(host.agentUrl, context.env)
+      if (cache) await rm(knownClusterFile(cache), { force: true })
       // Other agents of this user may have files there, so the folder is removed only if it is empty.
       await rmdir(join(context.env['HOME'] || homedir(), '.isthmus')).catch(() => {})
       say(context, `${name} is removed from this host.`)

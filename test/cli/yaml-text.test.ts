@@ -69,6 +69,11 @@ t.test('a value that YAML would drop is refused', async t => {
   )
 })
 
+t.test('a wildcard without quotes and a list of entries get a remedy', async t => {
+  await t.rejects(server.run('config write -', 'Kind: service-intentions\nName: *\n'), /put quotes around a value that begins with \*/)
+  await t.rejects(server.run('config write -', '- Kind: mesh\n'), /not a list; in YAML, put --- between documents/)
+})
+
 t.test('config delete reads the name as typed, and refuses several documents', async t => {
   await t.rejects(server.run(`config delete --filename ${fileOf(`${defaults}---\n${intentions}`)}`), /several YAML documents/)
   t.match(await server.run(`config delete --filename ${fileOf(intentions)}`), 'service-intentions/007')

@@ -29,6 +29,7 @@ export function parseDocuments(text: string, name: string, schema: z.ZodType): D
     const fault = error instanceof MeshError ? `Failed to parse ${where}` : `${where} is neither HCL nor JSON nor YAML`
     throw new UserError(`${fault}: ${messageOf(error)}`, 1, { cause: error })
   }
+  if (values.some(Array.isArray)) throw new UserError(`${where} must contain a map of keys, not a list; in YAML, put --- between documents`)
   if (values.length === 0 || !values.every(isObject)) throw new UserError(`${where} must contain a map of keys in HCL, JSON or YAML`)
   return values
 }

@@ -15,6 +15,7 @@ export function parseYaml(text: string): Readings[] {
   return parseAllDocuments(text, { stringKeys: true }).flatMap(document => {
     // The library only warns of an unknown tag, and would read `!env HOST` as `HOST`.
     const error = document.errors[0] ?? document.warnings.find(each => each.code === 'TAG_RESOLVE_FAILED')
+    if (error?.code === 'BAD_ALIAS') throw new Error(`put quotes around a value that begins with *: ${error.message}`)
     if (error) throw error
     const value: unknown = document.toJS()
     visit(document, {

@@ -147,7 +147,7 @@ export async function refuseRunning(
   const { address, port } = listenAddress({ node, service: { address: Address, port: Port, proxy: { config: Proxy?.Config } } })
   if (port > 0 && !(await canListen(address, port))) {
     throw new UserError(
-      `${proxyId} runs already: ${hostPort(address, port)} is in use; stop it, give the service another id, or this one a node of its own (--node NAME; inside an app, ISTHMUS_NODE)`,
+      `${proxyId} runs already: ${hostPort(address, port)} is in use; stop it, or give this instance a node of its own (--node NAME; inside an app, ISTHMUS_NODE), or another id in a service file`,
     )
   }
 }

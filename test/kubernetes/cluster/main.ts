@@ -36,8 +36,12 @@ const scenarios = [
   '--enable-source-maps',
   join(import.meta.dirname, 'scenarios.js'),
 ]
+/** The cluster is removed after a failure, too, so the output must have what explains one. */
+const describeServer = `kubectl get pods -A; kubectl get events -n isthmus | tail -n 20; kubectl logs -n isthmus isthmus-0 --tail 40
+  tail -n 5 /var/log/kube-proxy.log /var/log/kubelet.log`
 try {
   process.exitCode = run('kube.sh', 'up') && run('image.sh') && run('kube.sh', 'in', ...scenarios, ...names) ? 0 : 1
+  if (process.exitCode !== 0) run('kube.sh', 'in', 'sh', '-c', describeServer)
   if (process.env['ISTHMUS_LOGS']) cpSync(join(dir, 'log'), process.env['ISTHMUS_LOGS'], { recursive: true })
 } finally {
   run('kube.sh', 'down')

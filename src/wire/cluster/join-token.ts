@@ -122,8 +122,8 @@ export function decodeJoinToken(text: string, user: 'agent' | 'workload' | 'host
 export function loopbackAdvice({ addresses, services }: Pick<JoinToken, 'addresses' | 'services'>): string | undefined {
   if (!addresses.every(each => isLoopbackHost(splitHostPort(each)?.host ?? ''))) return undefined
   // With --client, local proxies would lose their address, or DNS would leave loopback and need a token.
-  const flag = services ? `--hcl 'addresses { https = "0.0.0.0" }'` : '--bind and an address of its network'
-  return `the join token names only ${addresses.join(', ')}, which other hosts cannot reach; for them, restart the server with ${flag} (after "isthmus up": isthmus up --bind ADDRESS), and create a new token`
+  const openApi = services ? ` --hcl 'addresses { https = "0.0.0.0" }'` : ''
+  return `the join token names only ${addresses.join(', ')}, which other hosts cannot reach; for them, restart the server with --bind ADDRESS${openApi}, where ADDRESS is on its network (after "isthmus up": isthmus up --bind ADDRESS), and create a new token`
 }
 
 /** Warns of a server that is named after its container's ID, because the next container has another ID and may have another address. */

@@ -34,7 +34,7 @@ function workloadOf(services: string[], { agent, caller }: Call): JoinTokenReque
   storedIdentities(AclToken.parse({ serviceIdentities: services.map(serviceName => ({ serviceName })) }), 'token', false)
   const address = agent.config.httpsAddress
   if (address === undefined || agent.acl.mode === 'off')
-    throw badRequest('enrolment needs ACLs and the HTTPS API: start the server with --secure --client ADDRESS')
+    throw badRequest('enrolment needs ACLs and the HTTPS API: start the server with --secure')
   return { services, address, serverNames: agent.config.httpsNames }
 }
 

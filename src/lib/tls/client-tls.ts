@@ -6,7 +6,7 @@ import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import type { ConnectionOptions, SecureContextOptions } from 'node:tls'
 import { MeshError, messageOf } from '../errors.ts'
-import { nodeTls } from '../node-on-demand.ts'
+import { clientContext } from './tls-trust.ts'
 
 export interface ClientTls {
   /** CA of the agent. Default: the system roots. */
@@ -31,7 +31,7 @@ export function tlsConnectionOptions({ caFile, caPath, certFile, keyFile, server
   const ca = caFile !== undefined ? [read(caFile)] : caPath !== undefined ? filesOf(caPath).map(read) : undefined
   const pair = certFile !== undefined && keyFile !== undefined ? { cert: read(certFile), key: read(keyFile) } : {}
   check(caFile ?? caPath, { ca })
-  check(certFile && `${certFile} and ${keyFile}`, pair)
+  check(certFile && `${certFile} and ${keyFile}`, { ca: ca ?? [], ...pair })
   return {
     ...pair,
     ...(ca && { ca }),
@@ -43,7 +43,7 @@ export function tlsConnectionOptions({ caFile, caPath, certFile, keyFile, server
 function check(files: string | undefined, options: SecureContextOptions): void {
   if (files === undefined) return
   try {
-    nodeTls().createSecureContext(options)
+    clientContext(options)
   } catch (error) {
     throw new MeshError('invalid', `cannot use ${files} for TLS: ${messageOf(error)}; the files must be PEM and belong together`, {
       cause: error,

@@ -21,13 +21,13 @@ const hostBundles = [
   '/etc/ssl/cert.pem',
 ]
 const hostDirectory = '/etc/ssl/certs'
-const maxSystemContexts = 8
+const maxContexts = 16
 
 let roots: string[] | undefined
 /** Modification time of the host's bundle when `roots` was read. */
 let bundleTimeMs: number | undefined
-/** Cached contexts with the system roots, by client certificate and key. Creating one takes about 30 ms. */
-const systemContexts = new Map<string, SecureContext>()
+/** Client contexts, by their CAs, certificate and key. Creating one with the system roots takes about 30 ms. */
+const contexts = new Map<string, SecureContext>()
 
 /**
  * Returns options that trust only `anchors`. `ca` is always a list, because Node replaces an empty string by its own roots. Every TLS client
@@ -49,14 +49,10 @@ export function trustIntermediates(server: Server): void {
 
 /** Returns the context for connecting to a server outside the mesh. It trusts `ca`, or without that the system roots. */
 export function clientContext({ ca, cert, key }: Pick<SecureContextOptions, 'ca' | 'cert' | 'key'>): SecureContext {
-  const create = () => nodeTls().createSecureContext({ ...trustOnly(ca ?? systemRoots()), cert, key })
-  if (ca !== undefined) return create()
-  systemRoots()
-  const pair = JSON.stringify([cert, key])
-  const context = systemContexts.get(pair) ?? create()
-  if (systemContexts.size >= maxSystemContexts) systemContexts.clear()
-  systemContexts.set(pair, context)
-  return context
+  const anchors = ca ?? systemRoots()
+  if (contexts.size >= maxContexts) contexts.clear()
+  const settings = JSON.stringify([ca, cert, key])
+  return contexts.getOrInsertComputed(settings, () => nodeTls().createSecureContext({ ...trustOnly(anchors), cert, key }))
 }
 
 /** Completes the options of `tls.connect` for a server outside the mesh. Its certificate must name `servername`, or else `host`; either may be an IP address. */
@@ -80,18 +76,11 @@ export function systemRoots(): readonly string[] {
   const timeMs = ifReadable(() => statSync(bundle ?? '').mtimeMs) ?? bundleTimeMs
   if (roots && timeMs === bundleTimeMs) return roots
   bundleTimeMs = timeMs
-  systemContexts.clear()
+  contexts.clear()
   const files = [bundle, ...(directories || hostDirectory).split(delimiter).flatMap(filesIn)]
-  const all = [...[...new Set(files)].flatMap(certificatesIn), ...rootsOfNode()]
+  const all = [...[...new Set(files)].flatMap(certificatesIn), ...nodeTls().getCACertificates()]
   roots = [...new Map(all.map(pem => [pem.replaceAll(/\s/g, ''), pem])).values()]
   return roots
-}
-
-function rootsOfNode(): readonly string[] {
-  const tls = nodeTls() as { rootCertificates: readonly string[]; getCACertificates?: () => string[] }
-  if (tls.getCACertificates) return tls.getCACertificates()
-  const usesBundled = ![...process.execArgv, process.env['NODE_OPTIONS']].join(' ').includes('--use-openssl-ca')
-  return [...(usesBundled ? tls.rootCertificates : []), ...certificatesIn(process.env['NODE_EXTRA_CA_CERTS'])]
 }
 
 function isFile(path: string): boolean {

@@ -4,6 +4,7 @@
  * warnings about upstreams and the reports of calls with peers come from the same samples.
  */
 import { randomUUID } from 'node:crypto'
+import { hostOfUrl, isLoopbackHost } from '../../lib/net/address.ts'
 import type { AgentAddress } from '../../lib/net/agent-address.ts'
 import { messageOf } from '../../lib/errors.ts'
 import type { Logger } from '../../lib/log.ts'
@@ -15,7 +16,7 @@ import { observedPath } from '../../wire/proxies/observed.ts'
 import { TrafficAsk, trafficReportPath, type TrafficReport, trafficWindowMs, reportLimits } from '../../wire/proxies/traffic-report.ts'
 import { durationBoundsMs } from '../telemetry/durations.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
-import { InternalClient } from '../../api-client/internal-client.ts'
+import { type Connecting, InternalClient } from '../../api-client/internal-client.ts'
 import { CallOutcomes } from './call-outcomes.ts'
 import { PeerCalls } from './peer-calls.ts'
 import { TrafficHistory } from './traffic-history.ts'
@@ -36,6 +37,15 @@ export interface TrafficReporterOptions {
 
 const sampleMs = { asked: 1000, unasked: trafficWindowMs / 2 } as const
 const repeatNamesMs = 300_000
+
+/**
+ * A keep-alive connection saves a TLS handshake for each report. The proxies of the agent's own host share a connection limit, which allows
+ * for one more connection of each sidecar only on loopback. They close theirs when the agent stops asking.
+ */
+function connectingTo({ url, node }: AgentAddress): Connecting {
+  if (!url.startsWith('https:')) return {}
+  return node === undefined ? { keepAlive: isLoopbackHost(hostOfUrl(url)), idleMs: 5000 } : { keepAlive: true }
+}
 
 export class TrafficReporter {
   readonly #options: TrafficReporterOptions
@@ -60,9 +70,7 @@ export class TrafficReporter {
     const { agent, metrics, signal } = options
     this.#options = options
     this.#warnings = new UpstreamWarnings(options.logger)
-    // A keep-alive connection saves a TLS handshake for each report. Proxies on the agent's own host do not use one, because it would count
-    // against the connection limit that they share.
-    this.#agent = new InternalClient(agent, { keepAlive: agent.node !== undefined && agent.url.startsWith('https:') })
+    this.#agent = new InternalClient(agent, connectingTo(agent))
     signal.addEventListener('abort', () => this.#agent.close(), { once: true })
     this.#peerCalls = new PeerCalls(peerCalls => this.#agent.put(observedPath(options.proxyId), { sightings: [], peerCalls }, signal))
     this.#samples = [takeSample(metrics, performance.now())]

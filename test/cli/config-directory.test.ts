@@ -170,12 +170,16 @@ void t.test('--prune deletes what the files lack, and lists the entries that it 
   await write(directory(wildcard, ...kept, defaults('old'), router('old', 'old'), intentions('old', allow('job'))))
   const root = directory(wildcard)
   t.match(await write(root, '--prune', '--exit-code'), { code: 2, stdout: 'Would delete service-router/old' })
-  const { stdout } = await write(root, '--prune')
-  t.strictSame(stdout.split('\n').sort().slice(1, -1), [
+  const { code, stdout } = await write(root, '--prune')
+  t.equal(code, 0, 'the write succeeds')
+  t.strictSame(stdout.trim().split('\n').sort(), [
     'Config entries unchanged: 1',
     'Config entry deleted: service-defaults/old',
     'Config entry deleted: service-intentions/old',
     'Config entry deleted: service-router/old',
+    'Not pruned, and no drift: service-defaults/pod, service-intentions/app, sameness-group/shop and 4 more; --dry-run says why',
+  ])
+  t.strictSame((await write(root, '--prune', '--dry-run')).stdout.match(/^Not pruned.*/gm)!.sort(), [
     'Not pruned: sameness-group/shop: another entry needs it (cannot delete the sameness-group shop; first remove it from service-intentions/app)',
     'Not pruned: service-defaults/limited: its deletion could open access',
     'Not pruned: service-defaults/pod: it belongs to Kubernetes',
@@ -188,6 +192,32 @@ void t.test('--prune deletes what the files lack, and lists the entries that it 
   for (const path of [directory(), directory(['none.json', '[]']), join(root, '0.json'), join(root, 'missing')])
     t.match(await write(path, '--prune'), { code: 1, stdout: '', stderr: 'check the path' })
   t.equal(labels().length, kept.length + 1)
+})
+
+void t.test('--prune deletes a route that has left the files, unless calls would escape a restriction', async t => {
+  const { write, labels, run } = await scene(t)
+  const web = (terms = {}) => allow('web', { Peer: 'north', ...terms })
+  const exports = { Kind: 'exported-services', Name: 'default', Services: [{ Name: 'api', Consumers: [{ Peer: 'north' }] }] }
+  const files = [defaults('api'), defaults('orders'), exports, intentions('api', web())]
+  await write(directory(...files, router('api', 'orders')))
+  t.match(await write(directory(...files), '--prune'), { code: 0, stdout: 'deleted: service-router/api' }, 'a broken route is deleted')
+
+  const resolver = { Kind: 'service-resolver', Name: 'orders', Subsets: { v1: { Filter: 'Service.Meta.version == v1' } } }
+  const toSubset = { ...router('api', ''), Routes: [{ Destination: { Service: 'orders', ServiceSubset: 'v1' } }] }
+  await write(directory(...files, toSubset, resolver, intentions('orders', web({ Limits: { RequestsPerSecond: 5 } }))))
+  const root = directory(...files, defaults('new'))
+  const failed = await write(root, '--prune')
+  t.match(failed, { code: 1, stderr: 'routes that the files lack are still in effect' }, 'a route that stays fails the write')
+  t.match(failed.stdout, 'written: service-defaults/new', 'the other changes are written')
+  t.match(failed.stdout, 'Not pruned: service-router/api: its deletion would let calls escape a quota at orders')
+  t.equal((await write(root, '--prune')).code, 1, 'the next write keeps it too')
+  const drift = await write(root, '--prune', '--exit-code')
+  t.equal(drift.code, 2, 'it is drift')
+  const steps = (text: string) => text.match(/(?<=isthmus )config delete .*/g)!
+  t.strictSame(steps(drift.stdout), steps(failed.stdout), 'the drift check advises the same steps')
+  for (const step of steps(failed.stdout)) t.match(await run(step.split(' ')), { code: 0 }, step)
+  t.equal((await write(root, '--prune')).code, 0, 'after those steps, the write succeeds')
+  t.notMatch(labels().join(), /router|resolver|intentions\/orders/, 'and the cluster matches the files')
 })
 
 void t.test("a team's token writes nothing unless it may write all files, and prunes only its own entries", async t => {

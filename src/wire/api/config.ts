@@ -39,8 +39,8 @@ export interface WriteAllResult {
   Partition: string
   /** The entries of the request in its order, followed by the other entries that the change concerns. */
   Entries: EntryResult[]
-  /** The entries that the request lacks, and that `Prune` does not delete. */
-  Kept: { Kind: string; Name: string; Reason: string }[]
+  /** The entries that the request lacks, and that `Prune` does not delete. `IsDrift` is true for a route that no other writer owns. */
+  Kept: { Kind: string; Name: string; Reason: string; IsDrift: boolean }[]
   /** The number of transactions; 0 if nothing changes. */
   Steps: number
   Warnings: string[]

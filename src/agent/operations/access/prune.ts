@@ -1,9 +1,13 @@
 /**
  * Chooses the stored config entries that `config write --prune` deletes. A missing file is weaker evidence than `config delete`, so an entry
- * stays if another writer owns it, or if its deletion would open access or change how a running service is called.
+ * stays if another writer owns it, or if its deletion would open access or change how a running service is called. A route is different:
+ * deleting a broken one always lets more calls pass, so it stays only if calls would escape a restriction.
  */
 import { isSameJson } from '../../../lib/collections/same-json.ts'
-import type { Change } from '../../../mesh/access/revocations.ts'
+import { mapInSlices } from '../../../lib/time/slices.ts'
+import { type Escape, escapesAt } from '../../../mesh/access/escaped-restrictions.ts'
+import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
+import { type Change, entriesIn, withChanges } from '../../../mesh/access/revocations.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { changedGuardedSetting } from '../../../mesh/acl/defaults-permissions.ts'
 import { mayReadEntry, writePermissions } from '../../../mesh/acl/entry-permissions.ts'
@@ -15,21 +19,25 @@ import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { chainProtocol, protocolOf } from '../../../mesh/config/protocol.ts'
 import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
 import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
+import { isExportedToPeer } from '../../../mesh/routing/exported.ts'
 import { claimsOf, sourceMeta } from '../../../mesh/sharing/claims.ts'
 import { hasItems } from '../../../mesh/sharing/entry-items.ts'
 import { membersOf } from '../../../mesh/sharing/share-members.ts'
-import { entryKey, type EntryName } from '../../../mesh/validation/entry-set.ts'
+import { entryKey, entryLabel, type EntryName } from '../../../mesh/validation/entry-set.ts'
+import { beginsChain, chainKinds, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import { changedTables, entrySetOf, type EntryTables, snapshotOf, writeOf } from '../../state/catalog/entries/changed-tables.ts'
 import type { EntryDeletion, EntryWrite } from '../../state/catalog/entries/config-entries.ts'
 import { EntryChecks } from '../../state/catalog/entries/entry-checks.ts'
 import { afterDeletion } from '../../state/catalog/entries/host-settings.ts'
+import { storedRevocations } from '../../state/catalog/entries/revocation-rule.ts'
 import { acceptedItems } from '../../state/catalog/entries/write-steps.ts'
 import type { AccessRequest } from './request.ts'
 import { viewerOf } from './sharing-source.ts'
 
 export interface Pruning {
   deletions: EntryDeletion[]
-  kept: (EntryName & { reason: string })[]
+  /** `isDrift` is set for a route that no other writer owns. Those come first, in an order in which they can be deleted one by one. */
+  kept: (EntryName & { reason: string; isDrift: boolean })[]
 }
 
 type Deletion = Change & EntryDeletion
@@ -49,17 +57,17 @@ export async function planPruning(call: AccessRequest, writes: readonly (EntryWr
 
   const kept: Pruning['kept'] = []
   /** Keeps the entries for which there is a reason. Returns true if there are any. */
-  function keep(reasonOf: (deletion: Deletion, entry: ConfigEntry) => string | undefined): boolean {
+  function keep(reasonOf: (deletion: Deletion, entry: ConfigEntry) => string | undefined, isOwned = false): boolean {
     const count = pending.size
     for (const [deletion, entry] of pending) {
       const reason = reasonOf(deletion, entry)
       if (reason === undefined) continue
-      kept.push({ kind: deletion.kind, name: deletion.name, reason })
+      kept.push({ kind: deletion.kind, name: deletion.name, reason, isDrift: !isOwned && beginsChain(deletion.kind) })
       pending.delete(deletion)
     }
     return pending.size < count
   }
-  keep((_, entry) => ownerOf(entry))
+  keep((_, entry) => ownerOf(entry), true)
   // A kept entry may need others, so the checks repeat until they keep no further one.
   while (pending.size > 0) {
     const deletions = [...pending.keys()]
@@ -70,13 +78,64 @@ export async function planPruning(call: AccessRequest, writes: readonly (EntryWr
       return problem && `another entry needs it (${problem.trim()})`
     }
     if (keep((deletion, entry) => changedSetting(entry, after, call) ?? neededText(deletion))) continue
-    const before = entrySetOf(written)
+    const routes = deletions.filter(each => beginsChain(each.kind))
+    const reasons = await reasonsAgainstRerouting(routes, written, call)
+    if (keep(deletion => reasons.get(entryKey(deletion)))) continue
+    const rerouted = changedTables(written, routes)
+    const before = entrySetOf(rerouted)
     const opensNothing = async (some: Deletion[]) =>
-      !(await agent.configEntries.opensAccess([before, entrySetOf(changedTables(written, some))], some))
-    const harmless = new Set(await acceptedItems(deletions, opensNothing))
-    if (!keep(deletion => (harmless.has(deletion) ? undefined : 'its deletion could open access'))) break
+      !(await agent.configEntries.opensAccess([before, entrySetOf(changedTables(rerouted, some))], some))
+    const others = deletions.filter(each => !beginsChain(each.kind))
+    const opening = new Set(others).difference(new Set(await acceptedItems(others, opensNothing)))
+    if (!keep(deletion => (opening.has(deletion) ? 'its deletion could open access' : undefined))) break
   }
-  return { deletions: [...pending.keys()], kept }
+  return { deletions: [...pending.keys()], kept: inDeletionOrder(kept, written) }
+}
+
+/** A route precedes the routes that it leads to. More names lead to those, or they have the same name and a later kind. */
+function inDeletionOrder(kept: Pruning['kept'], tables: EntryTables): Pruning['kept'] {
+  const depthOf = ({ name }: EntryName) => namesLeadingTo(tables, name).value.length
+  const drift = chainKinds.flatMap(kind => kept.filter(each => each.isDrift && each.kind === kind))
+  return [...drift.toSorted((a, b) => depthOf(a) - depthOf(b)), ...kept.filter(each => !each.isDrift)]
+}
+
+/**
+ * Returns the routes whose deletion would let calls escape a restriction, by their keys. The intentions that have the restriction stay too.
+ * Otherwise the next write would find the route broken, and delete it.
+ */
+async function reasonsAgainstRerouting(
+  routes: readonly Deletion[],
+  tables: EntryTables,
+  call: AccessRequest,
+): Promise<Map<string, string>> {
+  const { config, acl } = call.agent
+  const context = { defaultAction: acl.defaultIntention().value }
+  const entries = entrySetOf(tables)
+  const accessWithout = (deleted: readonly Deletion[]) => {
+    const { get, ...place } = withChanges(entriesIn(entries, config.datacenter), deleted)
+    return new PartnerAccess(routedEntries(get, place), context)
+  }
+  const unchanged = {
+    before: accessWithout([]),
+    revocations: storedRevocations(call.unfiltered),
+    isExported: (name: string, peer: string) => isExportedToPeer(entries.exports, name, peer),
+  }
+  const escapes = new Map<Deletion, Escape[]>()
+  const harmless = await acceptedItems(routes, async deleted => {
+    const rerouting = { ...unchanged, after: accessWithout(deleted) }
+    const names = new Set(deleted.flatMap(({ name }) => namesLeadingTo(tables, name).value))
+    const found = (await mapInSlices(names, name => escapesAt(name, rerouting))).flat()
+    // A route is refused for good only in an attempt that has added it alone, as the last one.
+    escapes.set(deleted.at(-1)!, found)
+    return found.length === 0
+  })
+  const reasons = new Map<string, string>()
+  for (const route of new Set(routes).difference(new Set(harmless)))
+    for (const { target, restriction, entry } of escapes.get(route)!) {
+      reasons.getOrInsert(entryKey(route), `its deletion would let calls escape ${restriction} at ${target}`)
+      if (entry) reasons.set(entryKey({ kind: 'service-intentions', name: entry }), `it restricts the calls of ${entryLabel(route)}`)
+    }
+  return reasons
 }
 
 export function mayPruneAll(by: Authorizer): boolean {

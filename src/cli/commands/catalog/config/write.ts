@@ -4,6 +4,7 @@ import { doing, responseOf } from '../../../../api-client/errors.ts'
 import { adviceOf, advised, isthmus, withCommands } from '../../../../lib/text/advice.ts'
 import { readCommandsHeader } from '../../../../lib/text/commands-header.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
+import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { defaultPartition } from '../../../../mesh/names/partition-name.ts'
 import { type EntryResult, writeAllLimits, type WriteAllResult } from '../../../../wire/api/config.ts'
@@ -52,7 +53,9 @@ export async function writeEntries(call: WriteCall, cas: number | undefined): Pr
   if (isDryRun) return preview(batches, flags)
   // Each partition has its own transaction, so all are validated before the first is written.
   if (batches.length > 1) for (const batch of batches) await request(batch, true)
-  for (const batch of batches) await withRuleNotes(batch, () => (isSingle ? writeSingly(batch, cas) : writeBatch(batch)))
+  const results: WriteAllResult[] = []
+  for (const batch of batches) await withRuleNotes(batch, () => (isSingle ? writeSingly(batch, cas) : writeBatch(batch, results)))
+  if (results.some(keepsRoute)) throw new UserError('The other changes are written, but routes that the files lack are still in effect')
 }
 
 export function inPartition<Call extends AgentCall>(call: Call, partition: string | undefined): Call {
@@ -98,11 +101,11 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
       say(call.context, [`Would ${Action} ${Kind}/${Name}`, ...Diff.map(line => `  ${line}`)].map(line => visible(line)).join('\n'))
     for (const line of result.Access ? reportLines(result.Access, undefined, 'Calls would be') : [])
       say(call.context, withFlags(adviceOf(line), call))
-    printKept(call, result)
+    printKept(call, result, !exitCode)
     printResultWarnings(call, result)
     const steps = result.Steps > 1 ? `, in ${result.Steps} steps` : ''
     say(call.context, `Dry run: ${changed.length} of ${result.Entries.length} entries would change${steps}.`)
-    isDifferent ||= changed.length > 0
+    isDifferent ||= changed.length > 0 || keepsRoute(result)
   }
   if (exitCode && isDifferent) throw new UserError('', 2)
 }
@@ -111,8 +114,8 @@ function lacksFlag({ client }: WriteCall, flag: string): UserError {
   return new UserError(`${client.address} does not support ${flag}, which needs an agent of isthmus. Nothing was changed`)
 }
 
-/** Returns the labels of the changed entries. */
-async function writeBatch(batch: Batch): Promise<string[]> {
+/** Returns the labels of the changed entries, and adds the agent's response to `results`. */
+async function writeBatch(batch: Batch, results: WriteAllResult[]): Promise<string[]> {
   const { call } = batch
   const result = await request(batch, false)
   if (!result) {
@@ -120,6 +123,7 @@ async function writeBatch(batch: Batch): Promise<string[]> {
     printNotes(call.context, ['this agent cannot write several entries as a whole, so they are written one by one'])
     return writeSingly(batch, undefined)
   }
+  results.push(result)
   const changed = changedIn(result)
   for (const { Kind, Name, Action } of changed)
     say(call.context, visible(`Config entry ${Action === 'delete' ? 'deleted' : 'written'}: ${Kind}/${Name}`))
@@ -136,11 +140,23 @@ function changedIn({ Entries }: WriteAllResult): EntryResult[] {
   return Entries.filter(each => each.Action !== 'none')
 }
 
-function printKept(call: WriteCall, { Kept, Partition }: WriteAllResult): void {
-  for (const { Kind, Name, Reason } of Kept) say(call.context, visible(`Not pruned: ${Kind}/${Name}: ${Reason}`))
-  if (Kept.length === 0) return
+function keepsRoute({ Kept }: WriteAllResult): boolean {
+  return Kept.some(each => each.IsDrift)
+}
+
+/** Without `explainsAll`, the entries that are no drift share one line, so that they do not hide the others in the log of each CI run. */
+function printKept(call: WriteCall, { Kept, Partition }: WriteAllResult, explainsAll = false): void {
   const partition = Partition === defaultPartition ? [] : ['--partition', Partition]
-  say(call.context, withFlags(advised`To delete such an entry: ${isthmus`config delete --kind KIND --name NAME ${partition}`}`, call))
+  const sayDeletion = (text: string, kind: string, name: string) =>
+    say(call.context, withFlags(advised`${text}: ${isthmus`config delete --kind ${kind} --name ${name} ${partition}`}`, call))
+  for (const { Kind, Name, Reason, IsDrift } of Kept) {
+    if (IsDrift || explainsAll) say(call.context, visible(`Not pruned: ${Kind}/${Name}: ${Reason}`))
+    if (IsDrift) sayDeletion('  Restore its file, or run', Kind, Name)
+  }
+  const others = Kept.flatMap(({ Kind, Name, IsDrift }) => (IsDrift ? [] : `${Kind}/${Name}`))
+  if (others.length === 0) return
+  if (explainsAll) sayDeletion('To delete such an entry', 'KIND', 'NAME')
+  else say(call.context, visible(`Not pruned, and no drift: ${listed(others, 3)}; --dry-run says why`))
 }
 
 function printResultWarnings(call: WriteCall, { Entries, Warnings, Commands }: WriteAllResult): void {

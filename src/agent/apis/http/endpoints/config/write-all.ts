@@ -67,7 +67,7 @@ async function writeAll(call: Call) {
   return json({
     Partition: call.partition,
     Entries: [...results, ...others.map(resultOf)],
-    Kept: kept.map(({ kind, name, reason }) => ({ Kind: kind, Name: name, Reason: reason })),
+    Kept: kept.map(({ kind, name, reason, isDrift }) => ({ Kind: kind, Name: name, Reason: reason, IsDrift: isDrift })),
     Steps: steps,
     Warnings: warnings.map(plainText),
     Access: await (dryRun ? previewAccess(call, changes) : reportAccess(call)),

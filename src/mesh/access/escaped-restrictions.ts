@@ -1,0 +1,91 @@
+/**
+ * Finds the restrictions that calls escape if a change of routing sends them to another service. For example, a router sends `/orders` of
+ * api to the service orders, whose intentions require a JWT. Without the router, those calls reach api, which requires none.
+ *
+ * A call that fails only because no intention of the old target names its caller was never restricted on purpose, so it escapes nothing.
+ */
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { type Access, type Caller, originKey } from '../authorization/effective-access.ts'
+import { keepsJwt } from '../authorization/stricter-jwt.ts'
+import { expiryMsOf } from '../config/intention-entry.ts'
+import { isWithinQuota } from '../config/quotas.ts'
+import { isSameName } from '../names/service-name.ts'
+import type { PartnerAccess } from './partner-access.ts'
+import { mayMatchBoth, type PartnerRoute, routesOf } from './partner-routes.ts'
+import { isRevoked, marksFor, type Revocations } from './revocations.ts'
+import { keepsPaths } from './route-samples.ts'
+
+export interface Escape {
+  /** The service that the calls have reached before. */
+  target: string
+  /** Such as "a quota". */
+  restriction: string
+  /** The name of the service-intentions entry that has the restriction. A revocation may have none. */
+  entry: string | undefined
+}
+
+export interface Rerouting {
+  /** The two versions differ only in routers, splitters and resolvers. */
+  before: PartnerAccess
+  after: PartnerAccess
+  revocations: Revocations
+  isExported: (name: string, peer: string) => boolean
+}
+
+/** Returns the restrictions that calls to `name` escape. */
+export function escapesAt(name: string, rerouting: Rerouting): Escape[] {
+  const { before, after } = rerouting
+  const routes = routesOf(name, after.entries.chain?.(name))
+  return routesOf(name, before.entries.chain?.(name)).flatMap(old => {
+    if (old.target === '' || old.isFailover) return []
+    // If the router remains, its route takes the same requests as before.
+    const same = routes.filter(each => isSameJson(each.match, old.match))
+    const successors = same.length > 0 ? same : routes.filter(each => mayMatchBoth(each.match, old.match))
+    if (successors.some(each => !each.isFailover && isSameName(each.target, old.target))) return []
+    return successors.flatMap(next => (next.target === '' ? [] : escapesBetween(name, old, next, rerouting)))
+  })
+}
+
+function escapesBetween(name: string, old: PartnerRoute, next: PartnerRoute, rerouting: Rerouting): Escape[] {
+  const { direct } = rerouting.after
+  return callersOf(name, [old.target, next.target], rerouting).flatMap(caller => {
+    const rules = [direct.of(caller, next.target), direct.acrossRoutes(caller, name) ?? []].flat()
+    if (rules.some(each => each.requests === 'none')) return []
+    const former = direct.of(caller, old.target)
+    const route = { ...old, editsRequests: old.editsRequests || next.editsRequests }
+    const restriction = former.requests === 'none' ? refusalOf(former, caller, old.target, rerouting) : lostTerm(former, rules, route)
+    return restriction ? { target: old.target, restriction, entry: former.source?.destination } : []
+  })
+}
+
+/** Returns the callers that may be restricted at the first of the `targets`, as far as intentions and revocations tell them apart. */
+function callersOf(name: string, targets: readonly string[], { after, revocations, isExported }: Rerouting): Caller[] {
+  const sources = [targets[0]!, '*'].flatMap(each => after.entries.intentions(each)?.sources ?? [])
+  const origins = [...sources, ...[...revocations.keys()].map(peer => ({ peer }))]
+  return [...new Map(origins.map(each => [originKey(each), each])).values()].flatMap(origin => {
+    const { peer } = origin
+    if (peer && !isExported(name, peer)) return []
+    const marked = peer ? marksFor(revocations, peer).map(each => ({ name: each.caller, peer })) : []
+    return [...after.direct.callersOf([name, ...targets], origin), ...marked]
+  })
+}
+
+function refusalOf({ source, reason }: Access, { name, peer }: Caller, service: string, { revocations }: Rerouting): string | undefined {
+  if (peer && isRevoked(marksFor(revocations, peer), { kind: 'share', service, peer, caller: name })) return 'a revocation'
+  return reason === 'expired' ? 'an expiry' : source && 'a denial'
+}
+
+/** Names a term of the `former` rule that none of the `rules` has. */
+function lostTerm(former: Access, rules: readonly Access[], route: PartnerRoute): string | undefined {
+  const { source } = former
+  if (!source) return undefined
+  // The default policy allows a call like a source without terms.
+  const plain = { ...former, source: { name: '*', destination: '*', precedence: 0, action: 'allow' } } as Access
+  const keptBy: Record<string, (rule: Access) => boolean> = {
+    'a JWT requirement': rule => keepsJwt(source, rule.source!, route.editsRequests),
+    'a limit of paths or methods': rule => keepsPaths(route, former, rule) && !(route.editsRequests && source.permissions?.length),
+    'a quota': rule => isWithinQuota(rule.source!.limits, source.limits),
+    'an expiry': rule => expiryMsOf(rule.source!) <= expiryMsOf(source),
+  }
+  return Object.keys(keptBy).find(term => !rules.some(rule => keptBy[term]!(rule.source ? rule : plain)))
+}

@@ -1,0 +1,61 @@
+// Which restrictions the calls to api escape when its routes are deleted.
+import t from 'tap'
+import { escapesAt } from '../../../src/mesh/access/escaped-restrictions.ts'
+import { PartnerAccess, routedEntries } from '../../../src/mesh/access/partner-access.ts'
+import type { Mark } from '../../../src/mesh/access/revocations.ts'
+import { configEntryKinds } from '../../../src/mesh/config/config-entry.ts'
+import { EntrySet } from '../../../src/mesh/validation/entry-set.ts'
+
+const web = (terms: object = {}) => ({ name: 'web', peer: 'east', ...(!('permissions' in terms) && { action: 'allow' }), ...terms })
+const intentions = (name: string, sources: object[], more = {}) => ({ kind: 'service-intentions', name, sources, ...more })
+const router = {
+  kind: 'service-router',
+  name: 'api',
+  routes: [{ match: { http: { pathPrefix: '/o' } }, destination: { service: 'orders' } }],
+}
+const splitter = { kind: 'service-splitter', name: 'api', splits: [{ weight: 90 }, { weight: 10, service: 'next' }] }
+const open = intentions('api', [web()])
+
+function accessWith(entries: object[]): PartnerAccess {
+  const all = [{ kind: 'proxy-defaults', name: 'global', config: { protocol: 'http' } }, ...entries]
+  const set = new EntrySet(all.map((each: any) => configEntryKinds[each.kind as 'mesh'].parse(each)))
+  return new PartnerAccess(routedEntries(set.get.bind(set), { partition: 'default', datacenter: 'dc1' }))
+}
+
+function escapes(entries: object[], { deleted = router as object, marks = [] as Mark[], isExported = true } = {}): string[] {
+  const versions = { before: accessWith([...entries, deleted]), after: accessWith(entries) }
+  const found = escapesAt('api', { ...versions, revocations: Map.groupBy(marks, each => each.peer), isExported: () => isExported })
+  return [...new Set(found.map(each => `${each.restriction} at ${each.target}`))]
+}
+
+const restrictions = {
+  'a JWT requirement': (name: string) => intentions(name, [web()], { jwt: { providers: [{ name: 'idp' }] } }),
+  'a quota': (name: string) => intentions(name, [web({ limits: { requestsPerSecond: 5 } })]),
+  'an expiry': (name: string) => intentions(name, [web({ expiresAt: '2999-01-01T00:00:00Z' })]),
+  'a limit of paths or methods': (name: string) =>
+    intentions(name, [web({ permissions: [{ action: 'allow', http: { methods: ['GET'] } }] })]),
+  'a denial': (name: string) => intentions(name, [web({ action: 'deny' })]),
+}
+
+for (const [restriction, entryFor] of Object.entries(restrictions))
+  t.test(`${restriction} of the old target is escaped, unless the new one has it too`, async t => {
+    t.strictSame(escapes([open, entryFor('orders')]), [`${restriction} at orders`], 'without the router')
+    t.strictSame(escapes([open, entryFor('next')], { deleted: splitter }), [`${restriction} at next`], 'without the splitter')
+    t.strictSame(escapes([entryFor('api'), entryFor('orders')]), [], 'if both have it')
+    t.strictSame(escapes([router, open, entryFor('orders')], { deleted: splitter }), [], 'if its own route remains')
+    t.strictSame(escapes([open, entryFor('orders')], { isExported: false }), [], 'if the peer cannot call the name')
+  })
+
+t.test('calls that fail only for lack of an intention escape nothing', async t => {
+  t.strictSame(escapes([open]), [])
+})
+
+t.test('a revocation without a denial is escaped, also by a caller that only a wildcard admits', async t => {
+  const marks: Mark[] = [{ kind: 'share', service: 'orders', peer: 'east', caller: 'web', isRevoked: true }]
+  t.strictSame(escapes([intentions('api', [web({ name: '*' })])], { marks }), ['a revocation at orders'])
+})
+
+t.test('a local caller, such as an ingress gateway, escapes a denial too', async t => {
+  const local = (action: string) => [{ name: 'ingress', action }]
+  t.strictSame(escapes([intentions('api', local('allow')), intentions('orders', local('deny'))]), ['a denial at orders'])
+})

@@ -118,9 +118,11 @@ export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked
   const name = 'isthmus_revocations'
   const manager = httpManager({ ...plan.self, accessLogs: undefined }, name, revocationRoutes, [scriptFilter], { tracing: undefined })
   into.put('listener', { name, address: socketOf(into, plan.self), filter_chains: [{ filters: [manager] }] })
+  const expiriesOf = (service: string) =>
+    (served.get(service)?.intentions ?? []).filter(connectionRule).map(expiryMsOf).filter(Number.isFinite)
   const table = () => {
     const routes = [...new Set([...served.keys(), ...(revoked?.services ?? [])])].flatMap(service => {
-      const expiries = (served.get(service)?.intentions ?? []).filter(connectionRule).map(expiryMsOf).filter(Number.isFinite)
+      const expiries = expiriesOf(service)
       const isRevoked = revoked?.services.has(service) === true
       if (!isRevoked && expiries.length === 0) return []
       return [{ match: { path: pathOf(service) }, ...passing, typed_per_filter_config: scriptOfRoute(script(isRevoked, expiries)) }]
@@ -130,8 +132,10 @@ export function addRevocations(into: Configuration, plan: Plan, revoked: Revoked
     const version = into.around.digest([rules, revoked?.serial])
     return routeTable(revocationRoutes, [...routes, { name: version, match: anyPath, ...passing }])
   }
-  // Each new version of the table restarts its scripts, so the table must stay unchanged during a revocation.
-  into.add('routes', revocationRoutes, table, revoked ? [revoked] : [...served.values()].map(each => each.authorizer))
+  // Each new version of the table restarts its scripts, which close the connections again during a revocation. So only a changed expiry
+  // updates the table then. It cannot wait, because the agent may be down by the end of the revocation.
+  const inputs = revoked ? [revoked, JSON.stringify([...served.keys()].map(expiriesOf))] : [...served.values()].map(each => each.authorizer)
+  into.add('routes', revocationRoutes, table, inputs)
 }
 
 const passing = { direct_response: { status: 200 } }

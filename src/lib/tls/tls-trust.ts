@@ -52,7 +52,8 @@ export function clientContext({ ca, cert, key }: Pick<SecureContextOptions, 'ca'
   const anchors = ca ?? systemRoots()
   if (contexts.size >= maxContexts) contexts.clear()
   const settings = JSON.stringify([ca, cert, key])
-  return contexts.getOrInsertComputed(settings, () => nodeTls().createSecureContext({ ...trustOnly(anchors), cert, key }))
+  if (!contexts.has(settings)) contexts.set(settings, nodeTls().createSecureContext({ ...trustOnly(anchors), cert, key }))
+  return contexts.get(settings)!
 }
 
 /** Completes the options of `tls.connect` for a server outside the mesh. Its certificate must name `servername`, or else `host`; either may be an IP address. */

@@ -9,7 +9,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { Network } from '../servers/network.ts'
 import { isDeep } from '../support/deep.ts'
-import { call, cliPath, start, until, type Running } from '../support/processes.ts'
+import { call, cliPath, runCommand, start, until, type Running } from '../support/processes.ts'
 import { temporaryDirectory } from '../support/temporary-directory.ts'
 
 const network = new Network()
@@ -28,10 +28,9 @@ type Service = (typeof services)[number]
 const processes = new Map<string, Running>()
 
 async function cli(...args: string[]): Promise<string> {
-  const running = start(process.execPath, [cliPath, ...args], homeOf('server'))
-  const [code] = (await once(running.child, 'close')) as [number]
-  if (code !== 0) throw new Error(running.log())
-  return running.log()
+  const { code, stdout, stderr } = await runCommand(args, homeOf('server'))
+  if (code !== 0) throw new Error(stdout + stderr)
+  return stdout
 }
 
 const agentArgs = (name: string, address: string) => [

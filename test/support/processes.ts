@@ -1,11 +1,14 @@
 // Runs real isthmus processes for end-to-end tests: agents, sidecars and gateways, started by the CLI on loopback. Their logs are kept for error
 // messages, and each is ended by its own process id.
 import { spawn, type ChildProcess } from 'node:child_process'
+import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { request, type Agent as HttpAgent } from 'node:http'
 import { dirname, join } from 'node:path'
+import { text as readText } from 'node:stream/consumers'
 import { fileURLToPath } from 'node:url'
+import type { Outcome } from '../cli/harness.ts'
 import { freePorts } from './free-ports.ts'
 import { needsProc } from './needs.ts'
 import { temporaryDirectory } from './temporary-directory.ts'
@@ -114,7 +117,27 @@ async function serves(what: string, running: Running, probe: () => Promise<boole
 }
 
 /** These commands may start programs, or run until a signal. */
-const needsProcess = new Set(['agent', 'connect', 'dev', 'down', 'gateway', 'load', 'lock', 'run', 'sidecar', 'tap', 'up', 'watch'])
+const needsProcess = /^(?:agent|connect(?! ca )|dev|down|gateway|load|lock|run|sidecar|tap|up|watch)(?: |$)/
+
+/** Runs a command to its end. Most commands of this build run in the test's process, which saves a start of Node for each. */
+export async function runCommand(args: string[], variables: Record<string, string>, program = cliPath): Promise<Outcome> {
+  const [line, env] = [args.join(' '), { ...process.env, ...variables } as Record<string, string>]
+  if (program === cliPath && !needsProcess.test(line)) {
+    // Other tests need not load the commands.
+    const { isthmus } = await import('../cli/harness.ts')
+    return within(`isthmus ${line} ends`, isthmus(args, { env }), startMs)
+  }
+  const child = spawn(process.execPath, [program, ...args], { env, stdio: ['ignore', 'pipe', 'pipe'] })
+  const ended = Promise.all([readText(child.stdout), readText(child.stderr), once(child, 'close')])
+  const [stdout, stderr] = await within(`isthmus ${line} ends`, ended, startMs).finally(() => child.kill('SIGKILL'))
+  return { code: child.exitCode ?? -1, stdout, stderr }
+}
+
+/** Like `runCommand`, for a test that does not tell the two streams apart. `more` are arguments that contain spaces. */
+export async function runWords(words: string, variables: Record<string, string>, ...more: string[]) {
+  const { code, stdout, stderr } = await runCommand([...words.split(' '), ...more], variables)
+  return { code, output: stdout + stderr }
+}
 
 /** Number of sidecar ports of each agent. */
 export const sidecarPorts = 40
@@ -194,22 +217,9 @@ export class ClusterProcess {
     return answer
   }
 
-  /** Runs a command for this cluster. Most commands of this build run in the test's process, which saves a start of Node for each. */
-  async cli(...args: string[]): Promise<{ code: number; stdout: string; stderr: string }> {
-    const env = { ...process.env, ISTHMUS_HTTP_ADDR: `127.0.0.1:${this.ports.http}` }
-    if (this.#program === cliPath && !needsProcess.has(args[0]!)) {
-      // Other tests need not load the commands.
-      const { isthmus } = await import('../cli/harness.ts')
-      return within(`isthmus ${args.join(' ')} ends`, isthmus(args, { env }), startMs)
-    }
-    const child = spawn(process.execPath, [this.#program, ...args], { env, stdio: ['ignore', 'pipe', 'pipe'] })
-    const out: Buffer[] = []
-    const err: Buffer[] = []
-    child.stdout.on('data', (chunk: Buffer) => out.push(chunk))
-    child.stderr.on('data', (chunk: Buffer) => err.push(chunk))
-    const ended = new Promise<number>(resolve => child.once('close', exit => resolve(exit ?? -1)))
-    const code = await within(`isthmus ${args.join(' ')} ends`, ended, startMs)
-    return { code, stdout: Buffer.concat(out).toString(), stderr: Buffer.concat(err).toString() }
+  /** Runs a command for this cluster. */
+  cli(...args: string[]): Promise<Outcome> {
+    return runCommand(args, { ISTHMUS_HTTP_ADDR: `127.0.0.1:${this.ports.http}` }, this.#program)
   }
 
   /** Starts `isthmus sidecar` or `gateway`; resolves when its admin server reports ready. */
@@ -242,7 +252,9 @@ export class ClusterProcess {
     const before = this.pid(name)
     const beganMs = performance.now()
     process.kill(before, 'SIGUSR2')
-    await until(`${name} has a successor`, () => Promise.resolve(this.pid(name) !== before), startMs, 5)
+    await until(`${name} has a successor`, () => Promise.resolve(this.pid(name) !== before), startMs, 5).catch((error: Error) => {
+      throw new Error(`${error.message}: ${this.proxies.get(name)!.log().slice(-2000)}`)
+    })
     this.#successors.add(this.pid(name))
     return performance.now() - beganMs
   }

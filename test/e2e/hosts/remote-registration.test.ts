@@ -5,7 +5,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { join } from 'node:path'
 import t, { type Test } from 'tap'
-import { cliPath, start, until } from '../../support/processes.ts'
+import { cliPath, runWords, start, until } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { enterNetwork, makePod, router, run } from '../../transparent/network.ts'
 import { protocol } from '../../../src/lib/version.ts'
@@ -22,7 +22,7 @@ if (enterNetwork()) {
     const [program, ...args] = [...enter, process.execPath, cliPath, ...words.split(' ')]
     return start(program!, args, { ...env, ...more })
   }
-  const cli = async (words: string) => (await run([process.execPath, cliPath, ...words.split(' ')], env)).output
+  const cli = async (words: string) => (await runWords(words, env)).output
   const startServer = async () => {
     const running = isthmus(
       `agent --secure --node server --data-dir ${file('data')} --bind ${router.ipv4} --client 0.0.0.0 --hcl enable_script_checks=true`,

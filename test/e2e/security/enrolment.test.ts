@@ -1,28 +1,23 @@
 // Workloads and gateways of a secure cluster start with an enrolment file alone.
 import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { once } from 'node:events'
 import { join } from 'node:path'
 import { createServer } from 'node:tls'
 import t from 'tap'
 import { freePorts } from '../../support/free-ports.ts'
 import { issue } from '../../support/partner-pki.ts'
-import { cliPath, start, until } from '../../support/processes.ts'
+import { cliPath, runWords, start, until } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 
 const directory = temporaryDirectory('enrol')
 const [https, grpc_tls, server, appPort, gatewayPort] = await freePorts(5)
 const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
+const envOf = (host: string) => ({ HOME: file(host), ...(host === 'server' && { ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }) })
 function begin(host: string, words: string, ...more: string[]) {
-  const env = { HOME: file(host), ...(host === 'server' && { ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }) }
-  const running = start(process.execPath, [cliPath, ...words.split(' '), ...more], env)
+  const running = start(process.execPath, [cliPath, ...words.split(' '), ...more], envOf(host))
   t.teardown(() => running.stop())
   return running
 }
-async function on(...args: Parameters<typeof begin>) {
-  const running = begin(...args)
-  const [code] = await once(running.child, 'close')
-  return { code, output: running.log() }
-}
+const on = (host: string, words: string, ...more: string[]) => runWords(words, envOf(host), ...more)
 const config = { secure: true, bind_addr: '127.0.0.1', data_dir: file('data'), ports: { https, grpc_tls, server, dns: -1 } }
 const agent = begin('server', `agent --config-file ${file('agent.json', JSON.stringify(config))}`)
 await until('the agent runs', async () => (await on('server', 'members')).code === 0)

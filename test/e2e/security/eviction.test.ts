@@ -8,7 +8,7 @@ import t from 'tap'
 import { advised } from '../../support/scenes/advised.ts'
 import { onlyDeep } from '../../support/deep.ts'
 import { freePorts } from '../../support/free-ports.ts'
-import { call, cliPath, ClusterProcess, start, until } from '../../support/processes.ts'
+import { call, cliPath, ClusterProcess, runWords, start, until } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
 import { registerWeb } from '../../support/scenes/two-clusters.ts'
 
@@ -18,18 +18,15 @@ const directory = temporaryDirectory('evict')
 const [https, grpc_tls, server, upstream, strayUpstream, hostPort, gateway, fromPeer, eastGateway] = await freePorts(9)
 const file = (name: string, text?: string) => (text !== undefined && writeFileSync(join(directory, name), text), join(directory, name))
 
+const envOf = (host: string) => ({ HOME: file(host), ...(host === 'server' && { ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }) })
+
 function begin(host: string, words: string) {
-  const env = { HOME: file(host), ...(host === 'server' && { ISTHMUS_HTTP_ADDR: `https://127.0.0.1:${https}` }) }
-  const running = start(process.execPath, [cliPath, ...words.split(' ')], env)
+  const running = start(process.execPath, [cliPath, ...words.split(' ')], envOf(host))
   t.teardown(() => running.stop('SIGKILL'))
   return running
 }
 
-async function isthmus(words: string, host = 'server') {
-  const running = begin(host, words)
-  const [code] = await once(running.child, 'close')
-  return { code, output: running.log() }
-}
+const isthmus = (words: string) => runWords(words, envOf('server'))
 
 async function sidecar(host: string, words: string) {
   const running = begin(host, `sidecar ${words}`)
@@ -175,8 +172,8 @@ t.test('evict fails while the workload has a way back', async t => {
 t.test('a host that joined with a leaked token is named, and evicted', async t => {
   const leaked = await joinToken('--uses 5')
   const words = `agent --bind 127.0.0.1 --node stray --data-dir ${file('stray-data')} --join @${leaked.path} --http-port ${hostPort} --dns-port -1`
-  begin('stray-host', words)
-  await until('it has joined', async () => /stray .* alive/.test((await isthmus('members')).output))
+  const stray = begin('stray-host', words)
+  await until('it has joined', async () => stray.log().includes('is running'))
   t.match((await isthmus('force-leave stray')).output, 'the node stray is connected, so it has not left')
   t.match(
     (await isthmus(`join-token revoke ${readFileSync(leaked.path, 'utf8')}`)).output,

@@ -2,16 +2,14 @@
  * A mesh for tests of the CA. The secure cluster west has a server, a gateway, a host with a client agent, and the enrolled service api. East dials
  * it, and its service web calls api.
  */
-import { once } from 'node:events'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import type { Test } from 'tap'
-import { isthmus as runInProcess } from '../../cli/harness.ts'
 import { isDeep } from '../deep.ts'
 import { freePorts } from '../free-ports.ts'
-import { call, cliPath, ClusterProcess, start, until, type Running } from '../processes.ts'
+import { call, cliPath, ClusterProcess, runWords, start, until, type Running } from '../processes.ts'
 import { SteadyTraffic } from '../steady-traffic.ts'
 import { temporaryDirectory } from '../temporary-directory.ts'
 import { registerWeb } from './two-clusters.ts'
@@ -38,16 +36,8 @@ export async function startCaMesh(t: Test, hcl: (directory: string) => string = 
     started.push(start(process.execPath, [cliPath, ...words.split(' ')], env))
     return started.at(-1)!
   }
-  const isthmus = async (words: string) => {
-    const running = begin('server', words)
-    const [code] = await once(running.child, 'close')
-    return { code: code as number, output: running.log() }
-  }
-  /** Returns the output of a command that a test polls. It runs in this process, because a process for each attempt would occupy a processor. */
-  const outputOf = async (words: string) => {
-    const { stdout, stderr } = await runInProcess(words.split(' '), { env: serverEnv })
-    return stdout + stderr
-  }
+  const isthmus = (words: string) => runWords(words, serverEnv)
+  const outputOf = async (words: string) => (await isthmus(words)).output
   const token = async (words: string) => /^eyJ.*/m.exec((await isthmus(words)).output)![0]
   const eventually = (what: string, holds: () => Promise<unknown>) => until(what, async () => Boolean(await holds()), patienceMs, 250)
 

@@ -185,7 +185,7 @@ t.test('the guarantees of docs/security.md', async t => {
   const yesIf = (isKept: boolean) => (isKept ? 'Yes' : 'No')
 
   await guarantee('A revocation denies the next request of an open connection', async (t, column) => {
-    const { open, share, status } = await scene.deploy(t, column, 'http')
+    const { open, share, status } = await scene.service(t, column, 'http')
     const line = await open('web')
     const before = await line.get('/')
     await share({ Action: 'deny' })
@@ -194,7 +194,7 @@ t.test('the guarantees of docs/security.md', async t => {
   })
 
   await guarantee('A revocation closes open TCP connections', async (t, column) => {
-    const { open, share, status } = await scene.deploy(t, column, 'tcp')
+    const { open, share, status } = await scene.service(t, column, 'tcp')
     const line = await open('web')
     const before = await line.get('/')
     await share({ Action: 'deny' })
@@ -202,7 +202,7 @@ t.test('the guarantees of docs/security.md', async t => {
   })
 
   await guarantee('A revocation closes in-flight requests and streams', async (t, column) => {
-    const { open, share } = await scene.deploy(t, column, 'http', { drainTimeS: 1 })
+    const { open, share } = await scene.service(t, column, 'http', { drainTimeS: 1 })
     const line = await open('web')
     const before = await line.get('/hold')
     await share({ Action: 'deny' })
@@ -210,7 +210,7 @@ t.test('the guarantees of docs/security.md', async t => {
   })
 
   await guarantee('An expiry applies during a control-plane outage', async (t, column) => {
-    const { open, share, status, cluster } = await scene.deploy(t, column, 'tcp')
+    const { open, share, status, cluster } = await scene.service(t, column, 'tcp')
     const line = await open('web')
     await line.get('/')
     await share({ ExpiresAt: new Date(Date.now() + 6000).toISOString() }, { Name: 'probe' })
@@ -222,7 +222,7 @@ t.test('the guarantees of docs/security.md', async t => {
   })
 
   await guarantee('Request rates of a caller, a peer and a route', async (t, column) => {
-    const { name, share, status, write } = await scene.deploy(t, column, 'http')
+    const { name, share, status, write } = await scene.service(t, column, 'http')
     const rate = { RequestsPerSecond: 0.001, RequestsMaxBurst: 2 }
     const isLimited = (caller: string, path = '/') => until(`${caller} is limited`, async () => (await status(caller, path)) === 429)
     await share({ Limits: rate })
@@ -237,7 +237,7 @@ t.test('the guarantees of docs/security.md', async t => {
   })
 
   await guarantee('Concurrency limits, and quotas of TCP services', async (t, column) => {
-    const { open, share, status, cluster } = await scene.deploy(t, column, 'tcp')
+    const { open, share, status, cluster } = await scene.service(t, column, 'tcp')
     // The limit also counts a connection that was open before.
     await (await open('web')).get('/')
     const limited = { Limits: { MaxConcurrentRequests: 1 } }
@@ -254,7 +254,7 @@ t.test('the guarantees of docs/security.md', async t => {
   })
 
   await guarantee('A caller cannot forge `x-forwarded-client-cert` or `x-isthmus-partner`', async (t, column) => {
-    const line = await (await scene.deploy(t, column, 'http')).open('web')
+    const line = await (await scene.service(t, column, 'http')).open('web')
     const forged = 'x-forwarded-client-cert: By=x;Hash=0;URI=spiffe://x/svc/admin'
     const seen = []
     for (const path of ['/', '//unusual'])
@@ -266,18 +266,8 @@ t.test('the guarantees of docs/security.md', async t => {
     return yesIf(seen.every(Boolean) && line.received.includes('kept') && !line.received.includes('forged'))
   })
 
-  await guarantee('A stopping instance finishes in-flight requests, and sends callers away', async (t, column) => {
-    const { open, stop, appPort } = await scene.deploy(t, column, 'http')
-    const [held, other] = [await open('web'), await open('job')]
-    await Promise.all([held.get('/hold'), other.get('/')])
-    await stop()
-    await until('the caller is sent away', async () => (await other.get('/')) === 0)
-    await call(appPort, '/release')
-    return yesIf(await until('the request finishes', async () => held.received.includes('released;')))
-  })
-
   await guarantee('Access logs redact credentials and query values', async (t, column) => {
-    const { open, write, running } = await scene.deploy(t, column, 'http')
+    const { open, write, running } = await scene.service(t, column, 'http')
     const TextFormat = 'logged %REQ(:PATH)% %REQ(AUTHORIZATION)% %REQ(X-NONE?COOKIE)% %REQ(REFERER)% %REQ(X-PLAIN)%'
     await write({ Kind: 'proxy-defaults', Name: 'global', AccessLogs: { Enabled: true, TextFormat } })
     const headers = 'authorization: hunter2\r\ncookie: hunter2\r\nreferer: http://a/?b=hunter2\r\nx-plain: shown\r\n'
@@ -288,9 +278,15 @@ t.test('the guarantees of docs/security.md', async t => {
     return yesIf(!running.log().includes('hunter2'))
   })
 
-  t.same(
-    documented.map(([name]) => name),
-    tested,
-    'each row of the table has a test',
-  )
+  await guarantee('A stopping instance finishes in-flight requests, and sends callers away', async (t, column) => {
+    const { open, stop, appPort } = await scene.service(t, column, 'http')
+    const [held, other] = [await open('web'), await open('job')]
+    await Promise.all([held.get('/hold'), other.get('/')])
+    await stop()
+    await until('the caller is sent away', async () => (await other.get('/')) === 0)
+    await call(appPort, '/release')
+    return yesIf(await until('the request finishes', async () => held.received.includes('released;')))
+  })
+
+  t.same(new Set(documented.map(([name]) => name)), new Set(tested), 'each row of the table has a test')
 })

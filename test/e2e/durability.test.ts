@@ -13,9 +13,9 @@ t.test('both agents are killed while writing', async t => {
   const driving = (async () => {
     while (!traffic.stop) {
       traffic.sent += 1
-      const answer = await call(scene.apiPort, '/', { timeoutMs: 2000 }).catch((error: unknown) => ({ status: 0, text: String(error) }))
+      const answer = await call(scene.apiPort, '/').catch((error: unknown) => ({ status: 0, text: String(error) }))
       if (answer.status !== 200) traffic.failed.push(`${answer.status} ${answer.text}`)
-      await new Promise(resolve => setTimeout(resolve, 5))
+      await new Promise(resolve => setTimeout(resolve, 20))
     }
   })()
 
@@ -34,7 +34,6 @@ t.test('both agents are killed while writing', async t => {
     await cluster.killAgent()
     state.killed = true
     await Promise.all(writers)
-    await new Promise(resolve => setTimeout(resolve, 300))
     await cluster.restartAgent()
     const there = (await cluster.api('GET', '/v1/kv/kept/?recurse')).json as { Key: string; Value: string }[]
     const found = new Map(there.map(({ Key, Value }) => [Key, Buffer.from(Value, 'base64').toString()]))

@@ -60,12 +60,16 @@ interface Service {
   drainTimeS: number
 }
 
+type Deployed = Service & Awaited<ReturnType<typeof run>>
+
 export class Guarantees {
+  readonly #t: Test
   readonly #partner: ClusterProcess
   readonly #places: Map<Column, Place>
-  #count = 0
+  readonly #deployed = new Map<string, Promise<Deployed>>()
 
-  private constructor(partner: ClusterProcess, places: Map<Column, Place>) {
+  private constructor(t: Test, partner: ClusterProcess, places: Map<Column, Place>) {
+    this.#t = t
     this.#partner = partner
     this.#places = places
   }
@@ -78,32 +82,38 @@ export class Guarantees {
       const host = await startHost(t, column.toLowerCase(), { default_intention_policy: 'deny' }, { https })
       const { PeeringToken } = (await host.cluster.api('POST', '/v1/peering/token', { PeerName: 'partner' })).json as any
       await partner.api('POST', '/v1/peering/establish', { PeerName: column.toLowerCase(), PeeringToken })
+      const Services = [{ Name: '*', Consumers: [{ Peer: 'partner' }] }]
+      await host.cluster.api('PUT', '/v1/config', { Kind: 'exported-services', Name: 'default', Services })
       places.set(column, { host, https })
     }
-    return new Guarantees(partner, places)
+    return new Guarantees(t, partner, places)
   }
 
-  /** Resolves when the partner's `web` and `job` may call a new service. `drainTimeS` is that of an Envoy. */
-  async deploy(t: Test, column: Column, Protocol: string, { drainTimeS = 3600 } = {}) {
+  /**
+   * Resolves when the partner's `web` and `job` may call the column's service of that protocol. All cases use the same services, so only the
+   * last one may stop them. An Envoy keeps closing connections for a while after a revocation, so each case gets a new one, with `drainTimeS`.
+   */
+  async service(t: Test, column: Column, Protocol: string, { drainTimeS = 3600 } = {}) {
     const place = this.#places.get(column)!
     const { cluster } = place.host
-    const name = `api${++this.#count}`
+    const [name, owner] = column === 'Envoy' ? [`api${this.#deployed.size}`, t] : [Protocol, this.#t]
     const write = (entry: object) => cluster.api('PUT', '/v1/config', entry)
     /** Replaces the terms of `web`. */
     const share = (terms: object, ...others: object[]) => {
-      const Sources = [{ Name: 'web', ...terms }, { Name: 'job' }, ...others].map(each =>
+      const Sources = [{ Name: 'web', Limits: {}, ExpiresAt: '', ...terms }, { Name: 'job' }, ...others].map(each =>
         Object.assign({ Peer: 'partner', Action: 'allow' }, each),
       )
       return write({ Kind: 'service-intentions', Name: name, Sources })
     }
-    await write({ Kind: 'service-defaults', Name: name, Protocol, LocalRequestTimeoutMs: 3_600_000 })
-    await write({ Kind: 'exported-services', Name: 'default', Services: [{ Name: name, Consumers: [{ Peer: 'partner' }] }] })
     await share({})
-    const [appPort] = (await freePorts(1)) as [number]
-    const { running, stop, ...at } = await run(t, column, place, { name, appPort, drainTimeS })
+    const { running, stop, appPort, host, port } = await this.#deployed.getOrInsertComputed(`${column} ${name}`, async () => {
+      await write({ Kind: 'service-defaults', Name: name, Protocol, LocalRequestTimeoutMs: 3_600_000 })
+      const service = { name, appPort: (await freePorts(1))[0]!, drainTimeS }
+      return { ...service, ...(await run(owner, column, place, service)) }
+    })
     const open = async (caller: string) => {
       const { CertPEM: cert, PrivateKeyPEM: key } = (await this.#partner.api('GET', `/v1/agent/connect/ca/leaf/${caller}`)).json as any
-      const line = new Line(connect({ ...at, cert, key, rejectUnauthorized: false }))
+      const line = new Line(connect({ host, port, cert, key, rejectUnauthorized: false }))
       t.teardown(() => line.socket.destroy())
       return line
     }
@@ -112,9 +122,9 @@ export class Guarantees {
       const line = await open(caller)
       return line.get(path).finally(() => line.socket.destroy())
     }
-    // Until its checks pass, a sidecar asks each caller to reconnect.
+    // Until its checks pass, a sidecar asks each caller to reconnect. It may also still have the terms of the previous case.
     const serves = async () => {
-      const line = await open('job')
+      const line = await open('web')
       return `${await line.get('/')} ${await line.get('/').finally(() => line.socket.destroy())}` === '200 200'
     }
     await until(
@@ -153,6 +163,11 @@ async function run(t: Test, column: Column, { host, https }: Place, { name, appP
   }
   await cluster.cli('services', 'register', file)
   const stop = async () => void (await cluster.api('PUT', `/v1/agent/service/deregister/${name}`))
-  if (column === 'Shared') return { ...at, stop, running: kept(await cluster.proxy('all', 'sidecar', '--all', '--drain-time', '1h')) }
+  if (column === 'Shared')
+    return {
+      ...at,
+      stop,
+      running: cluster.proxies.get('all') ?? kept(await cluster.proxy('all', 'sidecar', '--all', '--drain-time', '1h')),
+    }
   return { ...at, stop, running: (await startEnvoy(t, host, `${name}-sidecar-proxy`, { drains: true, drainTimeS })).running }
 }

@@ -53,7 +53,7 @@ async function callAll(site: Site): Promise<string[]> {
 /** Milliseconds from the end of `change` to the first answer in each direction, under traffic from east. */
 async function backAfter(change: () => Promise<void>): Promise<Record<string, number>> {
   // These requests are not checked. Only the latency target needs the full rate.
-  await east.ask('startTraffic', upstreams.api, isTimed ? 500 : 50)
+  await east.ask('startTraffic', upstreams.api, isTimed ? 500 : 10)
   await change()
   const changedMs = Date.now()
   const [reverse, direct] = await Promise.all([east, west].map(site => site.ask('firstAnswer', upstreams.api)))

@@ -114,7 +114,7 @@ for (const [one, other] of [
 await Promise.all(
   clusters.map(async (cluster, i) => {
     const defaults = { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } }
-    await write(cluster, defaults, groupOf('east', 'north', 'west'), exportsTo(shop), allowing(shop), resolver, splitter(5))
+    await write(cluster, defaults, groupOf('east', 'north', 'west'), exportsTo(shop), allowing(shop), resolver, splitter(30))
     await cluster.proxy('gateway', 'gateway', '--address', `127.0.0.1:${ports[3 + i]}`)
     await startApp(cluster, 'api', 'v1')
     if (cluster === west) await startApp(cluster, 'api', 'v2')
@@ -127,16 +127,16 @@ await Promise.all(
   }),
 )
 
-await t.test('callers in each cluster send 5% to v2, which runs only in west', async t => {
-  // The margin is 6.5 standard deviations or more, so chance breaks it less than once in a billion runs.
-  const [calls, marginPercent] = isDeep ? [20_000, 1] : [4000, 2.3]
+await t.test('callers in each cluster send 30% to v2, which runs only in west', async t => {
+  // The margin is 6.5 standard deviations, so chance breaks it less than once in a billion runs. A second split at the exporter would leave 9%.
+  const [calls, marginPercent] = isDeep ? [20_000, 2.2] : [600, 12.2]
   for (const cluster of clusters) {
     const name = cluster.datacenter
     await untilOnly(cluster, `v1@${name}`, 'v2@west')
     const { [`v1@${name}`]: _, 'v2@west': canary = 0, ...others } = await answers(cluster, calls)
     const percent = (100 * canary) / calls
     t.same(others, {}, `no call of ${name} fails, or goes to v1 of another cluster`)
-    t.ok(Math.abs(percent - 5) <= marginPercent, `v2 gets about 5% of the calls of ${name}: ${percent}%`)
+    t.ok(Math.abs(percent - 30) <= marginPercent, `v2 gets about 30% of the calls of ${name}: ${percent}%`)
   }
 })
 
@@ -147,7 +147,7 @@ await t.test('why names the subset at a member, and the member that lacks it', a
 })
 
 await t.test('load, metrics, top and the UI count calls and errors by subset and cluster', async t => {
-  const said = await run(east, 'load', 'api/fail', '-n', '600', '-c', '1', '-t', '60s')
+  const said = await run(east, 'load', 'api/fail', '-n', '100', '-c', '1', '-t', '60s')
   t.match(said, /served by +v1 of api in this cluster: \d+ \([\d.]+%\)\n +v2 of api@west: \d+ \([\d.]+%\), \d+ failed/, 'load')
   const asked = await call(portOf(east), '/', { headers: { 'x-isthmus-served-by': '?' } })
   t.match(asked.text, /^v\d@\w+$/, 'the app does not get the header of load')

@@ -119,15 +119,16 @@ for (const workers of deep ? ['1', '2'] : ['1'])
   t.test(`a hot restart keeps the quota counters of ${workers} worker(s)`, async t => {
     const scene = await startTwoClusters({ proxyFlags: { api: ['--workers', workers] } })
     t.teardown(() => scene.stop())
-    const RateLimits = { InstanceLevel: { RequestsPerSecond: 1, RequestsMaxBurst: 300 } }
+    const RateLimits = { InstanceLevel: { RequestsPerSecond: 0.001, RequestsMaxBurst: 20 } }
     await scene.west.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol: 'http', RateLimits })
     const allowedOf = async (most: number) => {
       let count = 0
       while (count < most && (await call(scene.apiPort, '/')).status !== 429) count += 1
       return count
     }
-    await until('the burst is used up', async () => (await allowedOf(300)) < 300)
+    await until('the burst is used up', async () => (await allowedOf(20)) < 20)
+    const former = scene.west.pid('api')
     await scene.west.restartProxy('api')
-    await until('the new process serves', async () => (await call(scene.apiPort, '/')).status === 200)
-    t.ok((await allowedOf(200)) < 200, 'the new process grants no new burst')
+    await until('the former process has ended', async () => !isAlive(former))
+    t.ok((await allowedOf(20)) < 10, 'the new process grants no new burst')
   })

@@ -10,6 +10,7 @@ import { silentLogger } from '../../../src/lib/log.ts'
 import { Mint, type Minted } from '../../support/mint.ts'
 import { ClusterProcess, until } from '../../support/processes.ts'
 import { eastName, startTwoClusters } from '../../support/scenes/two-clusters.ts'
+import { patienceMs } from '../../support/until.ts'
 
 interface Said {
   /** The output of s_client. */
@@ -23,7 +24,7 @@ function sClient(port: number, ...args: string[]): Promise<Said> {
   return new Promise(resolve => {
     const child = spawn('openssl', ['s_client', '-connect', `127.0.0.1:${port}`, '-ign_eof', ...args], { stdio: ['pipe', 'pipe', 'pipe'] })
     const chunks: Buffer[] = []
-    const patience = setTimeout(() => child.kill(), 5000)
+    const patience = setTimeout(() => child.kill(), patienceMs)
     child.stdout.on('data', (chunk: Buffer) => chunks.push(chunk))
     child.stderr.on('data', (chunk: Buffer) => chunks.push(chunk))
     child.stdin.on('error', () => undefined)

@@ -46,13 +46,14 @@ const webRoots = (pem: string, peer = '', trustDomain = eastDomain) => ({ trustD
 const tellWeb = (scene: Scene, ...ports: number[]) =>
   scene.east.tell('web-sidecar-proxy', [['endpoints', 'api-endpoints', { endpoints: ports.map(port => endpointAt(port)) }]])
 
-/** An app whose answers a test holds back: `/slow` waits for `release`, anything else is answered at once with the app's name. */
+/** An app whose answers a test holds back: `/slow` waits for `release`, and `/paced` for 20 ms. It answers with its name. */
 async function startApp(t: Test, name = 'app') {
   const held: (() => void)[] = []
   const callers: string[] = []
   let most = 0
   const server = createHttpServer((request, response) => {
     callers.push(`${request.url} ${/URI=([^;,]*)$/.exec(String(request.headers['x-forwarded-client-cert']))?.[1]}`)
+    if (request.url === '/paced') return void setTimeout(() => response.end(name), 20)
     if (!request.url!.startsWith('/slow')) return void response.end(name)
     response.write('begun ')
     held.push(() => response.end(name))
@@ -67,6 +68,17 @@ async function startApp(t: Test, name = 'app') {
     for (const end of held.splice(0)) end()
   }
   return { port: (server.address() as AddressInfo).port, release, callers, held, most: () => most }
+}
+
+/** Keeps ten requests in flight while a test waits for timers, without occupying a processor. */
+function pacedLoad(t: Test, scene: Scene): Load {
+  const load = new Load(
+    () => apiPort(scene),
+    10,
+    () => '/paced',
+  )
+  t.teardown(() => load.stop())
+  return load
 }
 
 /** The scene with that app behind `api`. */
@@ -191,7 +203,7 @@ t.test('a server that offers http/1.1 only gets a connection for each request at
 t.test('sessions that grow old are renewed, and no request fails', async t => {
   setLimits(t, poolLimits, { maxAgeMs: 1000 })
   const { scene, app } = await start(t)
-  const load = new Load(() => apiPort(scene), 10)
+  const load = pacedLoad(t, scene)
   const began = await metricOf(scene.gateway, 'isthmus_proxy_connections_total')
   let most = 0
   for (let i = 0; i < 25; i += 1) {
@@ -385,7 +397,7 @@ t.test('a gateway that goes silent in the middle is noticed, and its requests go
   scene.east.tell('web-sidecar-proxy', [['upstream', 'api?peer=west', upstream]])
   tellWeb(scene, ways[0].port, ways[1].port)
   await hasEndpoint(scene.web, ways[0].port)
-  const load = new Load(() => apiPort(scene), 10)
+  const load = pacedLoad(t, scene)
   await until(async () => ways.every(({ answered }) => answered.length >= 4) && (await sessionsOf(scene.web)) === 8)
   ways[0].silence()
   // Each session stalls at its own time, which depends on its RTT.

@@ -7,7 +7,6 @@ import { resolve } from 'node:path'
 import { commandsCpuS, runCommand } from './runner/command.js'
 import { runJobs } from './runner/pool.js'
 import { printList, printTotal, sumOf, timesOf } from './runner/report.js'
-import { rerunFailures } from './runner/rerun.js'
 import { testJob } from './runner/test-job.js'
 import { longestFirst, recordTimings } from './runner/timings.js'
 import { listedFiles, slowTests } from './test-files.js'
@@ -49,7 +48,7 @@ function step(name, script, { needs = [], timeoutS = 900, isVerbose = false } = 
 const example = (name, ...needs) =>
   step(`examples/${name}`, `env -u NODE_EXTRA_CA_CERTS examples/${name}/run.sh`, { needs: ['network namespaces', ...needs] })
 
-/** Returns the result of each file, so that a failed one can run again. */
+/** Returns the result of each file, for the summary. */
 async function npmTest() {
   const file = resolve('dist/test-results.json')
   rmSync(file, { force: true })
@@ -81,7 +80,6 @@ async function runAll() {
 
   console.log('== Kubernetes, examples, lint and the slow tests')
   const bundled = await (await import('./test-bundle/build.js')).buildTestBundle()
-  const jobOf = name => testJob(name, { bundled })
   const onlyDeep = listedFiles('test/deep.txt')
   // Without this step, the tests of Envoy would be skipped unnoticed.
   const envoy = await runJobs(step('an Envoy for the tests', 'node dist/test/support/envoy-binary.js'))
@@ -93,13 +91,10 @@ async function runAll() {
     }),
     ...step('the archive', 'scripts/release/try-archive.sh', { needs: ['a Node to bundle'] }),
     ...step('lint', 'npm run --silent lint'),
-    ...longestFirst([...slowTests().filter(name => !onlyDeep.has(name)), ...variantTests]).map(jobOf),
+    ...longestFirst([...slowTests().filter(name => !onlyDeep.has(name)), ...variantTests]).map(name => testJob(name, { bundled })),
   ])
   recordTimings(rest)
-  return rerunFailures([...first, ...quick, ...envoy, ...rest], listedFiles('test/rerun.txt'), async name => {
-    console.log(`== ${name} again, alone`)
-    return (await runJobs([jobOf(name)]))[0]
-  })
+  return [...first, ...quick, ...envoy, ...rest]
 }
 
 /** Runs the examples and variants that repeat a test of CI, for the release check. test/README.md names those tests. */
@@ -134,10 +129,7 @@ printList(
   files.filter(each => each.skip > 0).map(each => `${each.name}: ${each.skip}`),
 )
 printList('Skipped steps', skippedSteps.length > 0 ? skippedSteps : ['none'])
-for (const { name, fail, details, firstFailure } of results) {
-  if (firstFailure !== undefined) console.log(`\nFLAKY: ${name} passed when run again. Its first failure:\n${firstFailure}`)
-  if (fail > 0) console.log(`\nFAILED: ${name}\n${details.slice(-4000)}`)
-}
+for (const { name, fail, details } of results) if (fail > 0) console.log(`\nFAILED: ${name}\n${details.slice(-4000)}`)
 const minutes = seconds => (seconds / 60).toFixed(1)
 console.log(`\nTotal: ${minutes(process.uptime())} minutes`)
 console.log(`CPU-minutes: ${minutes(commandsCpuS)} in the steps and tests, ${minutes(machineBusyS() - busyBeforeS)} on the whole machine`)

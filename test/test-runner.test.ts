@@ -11,10 +11,9 @@ const urlOf = (name: string) => pathToFileURL(`scripts/${name}.js`).href
 const { buildStage } = await import(urlOf('build-stage'))
 const { features, testsOf } = await import(urlOf('changed-tests'))
 const { runCommand } = await import(urlOf('runner/command'))
-const { rerunFailures } = await import(urlOf('runner/rerun'))
 const { testJob } = await import(urlOf('runner/test-job'))
 const { longestFirst, publishTimings, recordTimings } = await import(urlOf('runner/timings'))
-const { listedFiles, testFiles } = await import(urlOf('test-files'))
+const { testFiles } = await import(urlOf('test-files'))
 
 function testFile(body: string): string {
   const file = join(temporaryDirectory('runner'), 'case.mjs')
@@ -34,30 +33,6 @@ t.test('a command fails at its timeout, and leaves no process behind', async t =
   t.match(await runCommand(['sleep', '600'], { timeoutS: 0.1 }), { problem: /did not end within/ })
   const { stdout } = await runCommand(['sh', '-c', 'sleep 600 & echo $!'], { timeoutS: 600 })
   await t.resolves(until('the background process has ended', async () => !isAlive(Number(stdout))))
-})
-
-t.test('a listed file that passes its second run keeps its first failure', async t => {
-  const file = testFile(failsOnce)
-  t.match(await rerunFailures([await run(file)], new Set([file]), run), [{ fail: 0, firstFailure: /not ok 1 - it has run before/ }])
-})
-
-t.test('other failures stand', async t => {
-  const failuresAfter = async (failed: string[], second = {}) => {
-    const first = failed.map(name => ({ name, pass: 0, fail: 1, skip: 0 }))
-    const again = async (name: string) => ({ name, pass: 1, fail: 0, skip: 0, ...second })
-    const final: typeof first = await rerunFailures(first, new Set(['a', 'b', 'c']), again)
-    return final.filter(each => each.fail > 0).map(each => each.name)
-  }
-  t.same(await failuresAfter(['a', 'b@in-process']), [], 'two listed files run again')
-  t.same(await failuresAfter(['a', 'b', 'c']), ['a', 'b', 'c'], 'three do not')
-  t.same(await failuresAfter(['a', 'campaign']), ['campaign'], 'a file that is not listed does not')
-  t.same(await failuresAfter(['a'], { fail: 1 }), ['a'], 'a second failure stands')
-  t.same(await failuresAfter(['a'], { skip: 1 }), ['a'], 'a second run that skips more does not count')
-})
-
-t.test('test/rerun.txt lists no file that mentions seeds, denied access or lost data', async t => {
-  const sensitive = /campaign|fast-check|\bseed|\b40[13]\b|deny|deni(?:ed|al)|revo[kc]|unshare|evict|expir|surviv|durab|restor|\blos[est]/i
-  for (const file of listedFiles('test/rerun.txt')) t.equal(sensitive.exec(readFileSync(file, 'utf8'))?.[0], undefined, file)
 })
 
 t.test('--stress repeats a file, and fails if any run fails', async t => {

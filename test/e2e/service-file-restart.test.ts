@@ -33,6 +33,7 @@ for (const [command, id, service] of [
 await t.test('a worker of sidecar --service is started again', async t => {
   const proxy = await cluster.proxy('db', 'sidecar', '--service', serviceFile({ name: 'db', port: 9 }), '--workers', '2')
   const workers = () => [...proxy.log().matchAll(/"pid":(\d+),"msg":"worker started"/g)].map(found => Number(found[1]))
+  await until('the log names both workers', async () => workers().length === 2)
   process.kill(workers()[0]!, 'SIGKILL')
   await until('another one serves', async () => workers().length > 2 && (await call(cluster.adminPort('db'), '/ready')).status === 200)
   t.same(workers().map(isAlive), [false, true, true])

@@ -35,7 +35,8 @@ const script = `(async () => {
 
 t.test('it is redirected to HTTPS, uploads, downloads, gets events one by one and holds a WebSocket', { skip }, async t => {
   let next = () => {}
-  const app = createServer(async (request, response) => {
+  // With an idle timeout, the app could close a connection just when the upload takes it.
+  const app = createServer({ keepAliveTimeout: 0 }, async (request, response) => {
     const { length } = await buffer(request)
     if (request.url === '/upload') return response.end(String(length))
     if (request.url === '/download') return response.end(Buffer.alloc(20_000_000))

@@ -22,7 +22,7 @@ for (const Protocol of isDeep ? ['tcp', 'http'] : ['http'])
     let isSick = false
     const held: ServerResponse[] = []
     for (const [ID, at] of Object.entries({ healthy: server, sick: host })) {
-      const app = createServer(({ url }, response) => {
+      const app = createServer({ keepAliveTimeout: 0 }, ({ url }, response) => {
         if (url === '/hold' && ID === 'sick') held.push(response)
         // Only the check fails, so that no passive health check ejects the instance.
         else response.writeHead(url === '/check' && isSick && ID === 'sick' ? 500 : 200).end(ID)
@@ -76,7 +76,7 @@ for (const Protocol of isDeep ? ['http', 'http2'] : ['http'])
     const register = (service: object) => cluster.api('PUT', '/v1/agent/service/register', service)
     await cluster.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'api', Protocol })
     let arrivals = 0
-    const app = Protocol === 'http' ? createServer() : createHttp2Server()
+    const app = Protocol === 'http' ? createServer({ keepAliveTimeout: 0 }) : createHttp2Server()
     // The app's own 503 must not be retried.
     app.on('request', (_: unknown, response: ServerResponse) => response.writeHead(503).end(`app ${++arrivals}`))
     await once(app.listen(0, '127.0.0.1').unref(), 'listening')

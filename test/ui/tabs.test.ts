@@ -67,7 +67,7 @@ t.test('pages of a client agent', { skip }, async t => {
     await server.api('PUT', '/v1/kv/meanwhile', '')
     client = await startClient()
     for (const page of pages) await seen(page, 'meanwhile')
-    t.same(await pages[0]!.getByRole('alert').count(), 0, 'the outage notice is gone')
+    await t.resolves(pages[0]!.getByRole('alert').first().waitFor({ state: 'detached' }), 'the outage notice is gone')
     t.same(faults, [], 'the browser reports no fault')
     await context.close()
   })

@@ -5,7 +5,7 @@ import { startClientDnsServer } from '../../../src/agent/client/dns/server.ts'
 import { openResolver, type Resolver } from '../../../src/agent/identity/acl/resolver.ts'
 import type { DnsServer } from '../../../src/agent/mesh/dns/listener.ts'
 import { NameService } from '../../../src/agent/mesh/dns/name-service.ts'
-import { systemClock } from '../../../src/lib/clock.ts'
+import { type Clock, systemClock } from '../../../src/lib/clock.ts'
 import type { Logger } from '../../../src/lib/log.ts'
 import { Registry } from '../../../src/lib/metrics.ts'
 import { nodeApi } from '../../../src/wire/cluster/node-link.ts'
@@ -33,13 +33,20 @@ export async function startClient(
     logger = scene.options.logger,
     defaultToken = scene.options.defaultToken,
     resolver = openResolver,
+    clock = systemClock,
     kept,
-  }: { logger?: Logger; defaultToken?: () => string; resolver?: Resolver; kept?: (updates: RemoteNames['updates']) => void } = {},
+  }: {
+    logger?: Logger
+    clock?: Clock
+    defaultToken?: () => string
+    resolver?: Resolver
+    kept?: (updates: RemoteNames['updates']) => void
+  } = {},
 ): Promise<ClientScene> {
   const { config, datacenter } = scene.options
   const link = new TestLink(serverCalls(t, scene))
   const metrics = new Registry()
-  const names = new RemoteNames({ link, defaultToken, clock: systemClock, logger, metrics })
+  const names = new RemoteNames({ link, defaultToken, clock, logger, metrics })
   kept?.(names.updates)
   const dns = await startClientDnsServer({
     address: '127.0.0.1',

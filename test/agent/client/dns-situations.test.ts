@@ -1,7 +1,8 @@
 // What operators ran into with DNS on hosts without a server: servers that are restarted, large services whose health flaps, names that do not
 // exist, prepared queries in an outage, and floods of questions.
 import t, { type Test } from 'tap'
-import { eventually } from '../../support/until.ts'
+import { FakeClock } from '../../support/fake-clock.ts'
+import { eventually, patienceMs } from '../../support/until.ts'
 import { askUdp, dig, digQuery } from '../mesh/dns/client.ts'
 import { alphaQueries, startScene, type DnsScene, type Executed } from '../mesh/dns/golden-catalog.ts'
 import { serverCalls, startClient } from './dns-scene.ts'
@@ -23,7 +24,8 @@ const register = ({ catalog }: DnsScene, service: string, i: number, status = 'p
 void t.test('while servers are replaced, every question has its answer, for cached names and new ones', async t => {
   const scene = await serverScene(t)
   for (let i = 0; i < 40; i++) await register(scene, `s${i}`, 1)
-  const { dns, link } = await startClient(t, scene)
+  // On a busy machine, a replacement may take longer than a lookup waits for a server.
+  const { dns, link } = await startClient(t, scene, { clock: new FakeClock() })
   const done = new AbortController()
   const replacing = (async () => {
     for (let i = 0; i < 5; i++) {
@@ -37,7 +39,7 @@ void t.test('while servers are replaced, every question has its answer, for cach
   const rcodes = new Map<string, number>()
   let asked = 0
   while (!done.signal.aborted) {
-    const reply = await askUdp(dns.port, digQuery(`s${asked++ % 40}.service.consul`, 'A'), 5000)
+    const reply = await askUdp(dns.port, digQuery(`s${asked++ % 40}.service.consul`, 'A'), patienceMs)
     const rcode = reply ? String(reply[3]! & 15) : 'none'
     rcodes.set(rcode, (rcodes.get(rcode) ?? 0) + 1)
   }
@@ -59,7 +61,7 @@ void t.test('a large service whose health flaps costs few calls, which carry wha
       return answer
     },
   })
-  await askUdp(dns.port, digQuery('big.service.consul', 'A'), 5000)
+  await askUdp(dns.port, digQuery('big.service.consul', 'A'), patienceMs)
   const whole = bytes
   const before = link.made.length
   const began = performance.now()
@@ -108,7 +110,7 @@ void t.test('a flood of new names while no server answers ends in SERVFAIL, and 
   const { dns, link } = await startClient(t, scene)
   await dig(dns.port, 'web.service.consul', 'A')
   link.cut()
-  const flood = Array.from({ length: 200 }, (_, i) => askUdp(dns.port, digQuery(`x${i}.service.consul`, 'A'), 10_000))
+  const flood = Array.from({ length: 200 }, (_, i) => askUdp(dns.port, digQuery(`x${i}.service.consul`, 'A'), patienceMs))
   t.same((await dig(dns.port, 'web.service.consul', 'A')).answer, ['web.service.consul. 0 A 10.9.0.1'])
   t.same([...new Set((await Promise.all(flood)).map(reply => reply && reply[3]! & 15))], [2], 'every unknown name gets SERVFAIL')
 })

@@ -21,15 +21,16 @@ t.test('a client joins by its file, and leaves when it is stopped unless it is t
     return client
   }
   const [leaving, staying] = [await startClient('leaving', {}), await startClient('staying', { leave_on_terminate: false })]
+  const services = async () => Object.keys((await server.api('GET', '/v1/catalog/services')).json as object)
+  await until('both have registered their services', async () => (await services()).length === 3)
   t.same(await nodes(), ['leaving', 'staying', 'west-1'])
   t.match((await leaving.api('GET', '/v1/catalog/service/on-staying')).json, [{ Node: 'staying', ServicePort: 8080 }])
 
   const file = join(staying.directory, 'agent.json')
   await writeFile(file, (await readFile(file, 'utf8')).replace('on-staying', 'reloaded'))
   staying.agent.child.kill('SIGHUP')
-  const services = async () => Object.keys((await server.api('GET', '/v1/catalog/services')).json as object)
-  await until('the changed file counts', async () => (await services()).includes('reloaded'))
-  t.same(await services(), ['consul', 'on-leaving', 'reloaded'])
+  const isReloaded = async () => String(await services()) === 'consul,on-leaving,reloaded'
+  await t.resolves(until('the new service has replaced the old one', isReloaded), 'the changed file counts')
 
   await Promise.all([leaving.agent.stop('SIGTERM'), staying.agent.stop('SIGTERM')])
   const toLeave = () =>

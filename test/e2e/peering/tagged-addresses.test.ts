@@ -45,8 +45,14 @@ await until('the import', async () => {
   return ['db', 'on-node', 'dual', 'named', 'of-agent'].every(name => name in imported)
 })
 
-const ask = async (agent: ClusterProcess, name: string, type: 'A' | 'AAAA' | 'SRV') =>
-  (await dig(agent.ports.dns, `${name}.consul`, type)).answer.map(record => record.split(' ').slice(3).join(' ')).join()
+/** Repeats the query as a resolver does, because a client agent answers SERVFAIL if its server is slow. */
+async function ask(agent: ClusterProcess, name: string, type: 'A' | 'AAAA' | 'SRV'): Promise<string> {
+  const { answer } = await until(`${name} is answered`, async () => {
+    const reply = await dig(agent.ports.dns, `${name}.consul`, type)
+    return reply.rcode !== 'SERVFAIL' && reply
+  })
+  return answer.map(record => record.split(' ').slice(3).join(' ')).join()
+}
 
 /** Name, type, answer, and the answer with `translate_wan_addrs` if that differs. */
 const cases: [string, 'A' | 'AAAA' | 'SRV', string, string?][] = [

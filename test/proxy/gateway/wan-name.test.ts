@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import t from 'tap'
 import { enterNetwork, networkUnavailable, Site } from '../../../bench/wan/network.ts'
 import { loudly } from '../../support/go-program.ts'
-import { ClusterProcess, until } from '../../support/processes.ts'
+import { ClusterProcess, type Running, until } from '../../support/processes.ts'
 
 const skip = loudly(networkUnavailable())
 if (!skip) enterNetwork()
@@ -25,9 +25,12 @@ t.test('readiness does not depend on the WAN name', { skip }, async t => {
   const ready = (name: string, port: number) =>
     cluster.proxy(name, 'gateway', '--name', name, '--address', `127.0.0.1:${port}`, '--wan-address', `${name}.test:${port}`)
 
-  t.match((await ready('own', 8441)).log(), 'is a name of the LAN address')
+  // A gateway may be ready before its lookup has ended.
+  const logs = (gateway: Running, text: string) => until(text, async () => gateway.log().includes(text))
 
-  t.match((await ready('late', 8442)).log(), 'the name does not resolve here')
+  await t.resolves(logs(await ready('own', 8441), 'is a name of the LAN address'), 'a name of its own address is recognized')
+
+  await t.resolves(logs(await ready('late', 8442), 'the name does not resolve here'), 'an unknown name is reported')
   appendFileSync(join(directory, 'hosts'), '127.0.0.2 late.test\n')
   await t.resolves(until('the name is bound once it resolves', () => once(connect(8442, '127.0.0.2').end(), 'connect')))
 

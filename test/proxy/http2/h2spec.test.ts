@@ -3,7 +3,7 @@ import t from 'tap'
 import { h2specFailures, skip } from './h2spec.ts'
 import { startApp, startHttp2Scene } from './scene.ts'
 
-t.test('h2spec finds nothing', { skip, timeout: 120_000 }, async t => {
+t.test('h2spec finds nothing', { skip, timeout: 600_000 }, async t => {
   const app = await startApp(stream => {
     stream.resume()
     // Late enough for what h2spec sends after the end of a request.

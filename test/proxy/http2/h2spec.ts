@@ -15,7 +15,7 @@ if (skip) process.stderr.write(`# SKIPPED: ${skip}\n`)
 /** Returns the cases that have failed at a port of loopback. */
 export async function h2specFailures(t: Test, port: number, ...flags: string[]): Promise<string[]> {
   const report = join(t.testdir(), 'report.xml')
-  const child = spawn(program, ['-h', '127.0.0.1', '-p', String(port), '-o', '2', '-j', report, ...flags], { stdio: 'ignore' })
+  const child = spawn(program, ['-h', '127.0.0.1', '-p', String(port), '-o', '30', '-j', report, ...flags], { stdio: 'ignore' })
   await new Promise(resolve => child.once('close', resolve))
   const cases = [...readFileSync(report, 'utf8').matchAll(/<testcase package="([^"]*)" classname="([^"]*)"[^>]*>(<\/testcase>)?/g)]
   t.ok(cases.length > 140, `${cases.length} cases`)

@@ -2,6 +2,7 @@
 import { decode, encode, type Answer, type DecodedPacket, type OptAnswer, type Packet } from 'dns-packet'
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
+import { patienceMs } from '../../../support/until.ts'
 
 /** The reply to one datagram, or undefined when none comes in time. */
 export function askUdp(port: number, message: Buffer, timeoutMs = 2000): Promise<Buffer | undefined> {
@@ -71,7 +72,7 @@ function opt(udpPayloadSize: number, dnssecOk: boolean, subnet: string[] | undef
 export async function dig(port: number, name: string, type: string, options: readonly string[] = []): Promise<Dug> {
   const query = digQuery(name, type, options)
   // As dig does, ANY goes over TCP.
-  const reply = options.includes('+tcp') || type === 'ANY' ? (await askTcp(port, framed(query)))[0] : await askUdp(port, query)
+  const reply = options.includes('+tcp') || type === 'ANY' ? (await askTcp(port, framed(query)))[0] : await askUdp(port, query, patienceMs)
   if (!reply) throw new Error(`no reply for ${name} ${type}`)
   if (reply.readUInt16BE(0) !== query.readUInt16BE(0)) throw new Error('the reply has another id')
   return dug(reply)

@@ -2,6 +2,7 @@
 import t, { type Test } from 'tap'
 import { startRelay } from '../../../support/network/relay.ts'
 import { startSlowLink } from '../../../support/network/slow-link.ts'
+import { until as retry } from '../../../support/until.ts'
 import { Cluster, until } from './cluster.ts'
 
 t.setTimeout(600_000)
@@ -10,8 +11,11 @@ async function peerOver<Link extends { port: number }>(t: Test, startLink: (to: 
   const [west, east] = [await Cluster.start('west'), await Cluster.start('east')]
   t.teardown(() => Promise.all([west.close(), east.close()]))
   const link = await startLink(west.grpcServer!.port)
-  const peeringToken = await west.peerings.generateToken({ peerName: 'east', serverExternalAddresses: [`127.0.0.1:${link.port}`] })
-  await east.peerings.establish({ peerName: 'west', peeringToken })
+  // The link takes half of the connect timeout, and a pause of this process may take the rest. Too short a timeout fails every attempt.
+  await retry('the peering is established', async () => {
+    const peeringToken = await west.peerings.generateToken({ peerName: 'east', serverExternalAddresses: [`127.0.0.1:${link.port}`] })
+    return east.peerings.establish({ peerName: 'west', peeringToken }).then(() => true)
+  })
   const sides = [
     [west, 'east'],
     [east, 'west'],

@@ -8,7 +8,7 @@ import { EntrySet } from '../../../src/mesh/validation/entry-set.ts'
 
 const web = (terms: object = {}) => ({ name: 'web', peer: 'east', ...(!('permissions' in terms) && { action: 'allow' }), ...terms })
 const intentions = (name: string, sources: object[], more = {}) => ({ kind: 'service-intentions', name, sources, ...more })
-const router = {
+const router: object = {
   kind: 'service-router',
   name: 'api',
   routes: [{ match: { http: { pathPrefix: '/o' } }, destination: { service: 'orders' } }],
@@ -22,7 +22,7 @@ function accessWith(entries: object[]): PartnerAccess {
   return new PartnerAccess(routedEntries(set.get.bind(set), { partition: 'default', datacenter: 'dc1' }))
 }
 
-function escapes(entries: object[], { deleted = router as object, marks = [] as Mark[], isExported = true } = {}): string[] {
+function escapes(entries: object[], { deleted = router, marks = [] as Mark[], isExported = true } = {}): string[] {
   const versions = { before: accessWith([...entries, deleted]), after: accessWith(entries) }
   const found = escapesAt('api', { ...versions, revocations: Map.groupBy(marks, each => each.peer), isExported: () => isExported })
   return [...new Set(found.map(each => `${each.restriction} at ${each.target}`))]

@@ -209,8 +209,10 @@ void t.test('--prune deletes a route that has left the files, unless calls would
   const failed = await write(root, '--prune')
   t.match(failed, { code: 1, stderr: 'routes that the files lack are still in effect' }, 'a route that stays fails the write')
   t.match(failed.stdout, 'written: service-defaults/new', 'the other changes are written')
-  t.match(failed.stdout, 'Not pruned: service-router/api: its deletion would let calls escape a quota at orders')
+  t.match(failed.stdout, 'Not pruned: service-router/api: its deletion could let calls escape a quota at orders')
   t.equal((await write(root, '--prune')).code, 1, 'the next write keeps it too')
+  const asTcp = await write(directory(defaults('api', 'tcp'), ...files.slice(1)), '--prune')
+  t.match({ ...asTcp, labels: labels().join() }, { code: 1, labels: 'service-router/api' }, 'and one that changes the protocol')
   const drift = await write(root, '--prune', '--exit-code')
   t.equal(drift.code, 2, 'it is drift')
   const steps = (text: string) => text.match(/(?<=isthmus )config delete .*/g)!
@@ -218,6 +220,12 @@ void t.test('--prune deletes a route that has left the files, unless calls would
   for (const step of steps(failed.stdout)) t.match(await run(step.split(' ')), { code: 0 }, step)
   t.equal((await write(root, '--prune')).code, 0, 'after those steps, the write succeeds')
   t.notMatch(labels().join(), /router|resolver|intentions\/orders/, 'and the cluster matches the files')
+
+  const shared = [...files, intentions('orders', web())]
+  await write(directory(...shared, router('api', 'orders')))
+  await run(['unshare', 'orders', '--with', 'web@north'])
+  const revoked = await write(directory(...shared), '--prune')
+  t.match(revoked, { code: 1, stdout: 'escape a revocation at orders' }, 'a revocation counts although the files list its caller')
 })
 
 void t.test("a team's token writes nothing unless it may write all files, and prunes only its own entries", async t => {

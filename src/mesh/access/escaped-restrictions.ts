@@ -10,10 +10,11 @@ import { keepsJwt } from '../authorization/stricter-jwt.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import { isWithinQuota } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
+import type { DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { PartnerAccess } from './partner-access.ts'
 import { mayMatchBoth, type PartnerRoute, routesOf } from './partner-routes.ts'
 import { isRevoked, marksFor, type Revocations } from './revocations.ts'
-import { keepsPaths } from './route-samples.ts'
+import { coversShare, keepsPaths } from './route-samples.ts'
 
 export interface Escape {
   /** The service that the calls have reached before. */
@@ -25,8 +26,8 @@ export interface Escape {
 }
 
 export interface Rerouting {
-  /** The two versions differ only in routers, splitters and resolvers. */
-  before: PartnerAccess
+  /** Returns a name's former routes. The intentions of `after` apply to both versions. */
+  formerChain: (name: string) => DiscoveryChain | undefined
   after: PartnerAccess
   revocations: Revocations
   isExported: (name: string, peer: string) => boolean
@@ -34,9 +35,9 @@ export interface Rerouting {
 
 /** Returns the restrictions that calls to `name` escape. */
 export function escapesAt(name: string, rerouting: Rerouting): Escape[] {
-  const { before, after } = rerouting
+  const { formerChain, after } = rerouting
   const routes = routesOf(name, after.entries.chain?.(name))
-  return routesOf(name, before.entries.chain?.(name)).flatMap(old => {
+  return routesOf(name, formerChain(name)).flatMap(old => {
     if (old.target === '' || old.isFailover) return []
     // If the router remains, its route takes the same requests as before.
     const same = routes.filter(each => isSameJson(each.match, old.match))
@@ -49,11 +50,14 @@ export function escapesAt(name: string, rerouting: Rerouting): Escape[] {
 function escapesBetween(name: string, old: PartnerRoute, next: PartnerRoute, rerouting: Rerouting): Escape[] {
   const { direct } = rerouting.after
   return callersOf(name, [old.target, next.target], rerouting).flatMap(caller => {
+    // A revocation holds even if the entries allow the call, as files that still list the caller do.
+    const { peer } = caller
+    const isRevokedAt = (service: string) =>
+      peer && isRevoked(marksFor(rerouting.revocations, peer), { kind: 'share', service, peer, caller: caller.name })
     const rules = [direct.of(caller, next.target), direct.acrossRoutes(caller, name) ?? []].flat()
-    if (rules.some(each => each.requests === 'none')) return []
+    if (isRevokedAt(next.target) || rules.some(each => each.requests === 'none')) return []
     const former = direct.of(caller, old.target)
-    const route = { ...old, editsRequests: old.editsRequests || next.editsRequests }
-    const restriction = former.requests === 'none' ? refusalOf(former, caller, old.target, rerouting) : lostTerm(former, rules, route)
+    const restriction = isRevokedAt(old.target) ? 'a revocation' : lostRestriction(former, rules, old, next)
     return restriction ? { target: old.target, restriction, entry: former.source?.destination } : []
   })
 }
@@ -70,20 +74,19 @@ function callersOf(name: string, targets: readonly string[], { after, revocation
   })
 }
 
-function refusalOf({ source, reason }: Access, { name, peer }: Caller, service: string, { revocations }: Rerouting): string | undefined {
-  if (peer && isRevoked(marksFor(revocations, peer), { kind: 'share', service, peer, caller: name })) return 'a revocation'
-  return reason === 'expired' ? 'an expiry' : source && 'a denial'
-}
-
-/** Names a term of the `former` rule that none of the `rules` has. */
-function lostTerm(former: Access, rules: readonly Access[], route: PartnerRoute): string | undefined {
+/** Names a restriction of the `former` rule that none of the `rules` has. */
+function lostRestriction(former: Access, rules: readonly Access[], old: PartnerRoute, next: PartnerRoute): string | undefined {
   const { source } = former
   if (!source) return undefined
+  if (former.requests === 'none') return former.reason === 'expired' ? 'an expiry' : 'a denial'
+  const editsRequests = old.editsRequests || next.editsRequests
+  const keepsRequests = (rule: Access) =>
+    (!editsRequests && keepsPaths(old, former, rule)) || (!next.editsRequests && coversShare(old, rule, former))
   // The default policy allows a call like a source without terms.
   const plain = { ...former, source: { name: '*', destination: '*', precedence: 0, action: 'allow' } } as Access
   const keptBy: Record<string, (rule: Access) => boolean> = {
-    'a JWT requirement': rule => keepsJwt(source, rule.source!, route.editsRequests),
-    'a limit of paths or methods': rule => keepsPaths(route, former, rule) && !(route.editsRequests && source.permissions?.length),
+    'a JWT requirement': rule => keepsJwt(source, rule.source!, editsRequests),
+    'a limit of paths or methods': rule => !source.permissions?.length || keepsRequests(rule),
     'a quota': rule => isWithinQuota(rule.source!.limits, source.limits),
     'an expiry': rule => expiryMsOf(rule.source!) <= expiryMsOf(source),
   }

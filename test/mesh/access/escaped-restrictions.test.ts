@@ -23,7 +23,7 @@ function accessWith(entries: object[]): PartnerAccess {
 }
 
 function escapes(entries: object[], { deleted = router, marks = [] as Mark[], isExported = true } = {}): string[] {
-  const versions = { before: accessWith([...entries, deleted]), after: accessWith(entries) }
+  const versions = { formerChain: accessWith([...entries, deleted]).entries.chain!, after: accessWith(entries) }
   const found = escapesAt('api', { ...versions, revocations: Map.groupBy(marks, each => each.peer), isExported: () => isExported })
   return [...new Set(found.map(each => `${each.restriction} at ${each.target}`))]
 }
@@ -53,6 +53,20 @@ t.test('calls that fail only for lack of an intention escape nothing', async t =
 t.test('a revocation without a denial is escaped, also by a caller that only a wildcard admits', async t => {
   const marks: Mark[] = [{ kind: 'share', service: 'orders', peer: 'east', caller: 'web', isRevoked: true }]
   t.strictSame(escapes([intentions('api', [web({ name: '*' })])], { marks }), ['a revocation at orders'])
+})
+
+t.test('a revocation is escaped although the entries allow the call', async t => {
+  const marks: Mark[] = [{ kind: 'share', service: 'orders', peer: 'east', caller: 'web', isRevoked: true }]
+  t.strictSame(escapes([open, intentions('orders', [web()])], { marks }), ['a revocation at orders'])
+})
+
+t.test('a limit of paths is escaped only if it refuses a request of the route', async t => {
+  const limited = intentions('orders', [web({ permissions: [{ action: 'allow', http: { pathPrefix: '/v1/' } }] })])
+  const rewriting = (prefixRewrite: string) => ({
+    deleted: { ...router, routes: [{ match: { http: { pathPrefix: '/o/' } }, destination: { service: 'orders', prefixRewrite } }] },
+  })
+  t.strictSame(escapes([open, limited], rewriting('/v1/')), [], 'a rewrite into the allowed paths')
+  t.strictSame(escapes([open, limited], rewriting('/')), ['a limit of paths or methods at orders'], 'a rewrite to any path')
 })
 
 t.test('a local caller, such as an ingress gateway, escapes a denial too', async t => {

@@ -115,8 +115,11 @@ async function reasonsAgainstRerouting(
     const { get, ...place } = withChanges(entriesIn(entries, config.datacenter), deleted)
     return new PartnerAccess(routedEntries(get, place), context)
   }
+  const stored = routedEntries((kind, name) => call.unfiltered.configEntry(kind, name).value, { ...config, partition: call.partition })
+  const written = accessWithout([]).entries
   const unchanged = {
-    before: accessWithout([]),
+    // The written entries may be valid only without the routes, for example if a protocol becomes tcp.
+    formerChain: (name: string) => written.chain!(name) ?? stored.chain!(name),
     revocations: storedRevocations(call.unfiltered),
     isExported: (name: string, peer: string) => isExportedToPeer(entries.exports, name, peer),
   }
@@ -132,7 +135,7 @@ async function reasonsAgainstRerouting(
   const reasons = new Map<string, string>()
   for (const route of new Set(routes).difference(new Set(harmless)))
     for (const { target, restriction, entry } of escapes.get(route)!) {
-      reasons.getOrInsert(entryKey(route), `its deletion would let calls escape ${restriction} at ${target}`)
+      reasons.getOrInsert(entryKey(route), `its deletion could let calls escape ${restriction} at ${target}`)
       if (entry) reasons.set(entryKey({ kind: 'service-intentions', name: entry }), `it restricts the calls of ${entryLabel(route)}`)
     }
   return reasons

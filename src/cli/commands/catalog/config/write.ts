@@ -104,7 +104,8 @@ async function preview(batches: readonly Batch[], { exitCode }: WriteFlags): Pro
     printKept(call, result, !exitCode)
     printResultWarnings(call, result)
     const steps = result.Steps > 1 ? `, in ${result.Steps} steps` : ''
-    say(call.context, `Dry run: ${changed.length} of ${result.Entries.length} entries would change${steps}.`)
+    const drift = keepsRoute(result) ? ', and the write would fail because a route stays' : ''
+    say(call.context, `Dry run: ${changed.length} of ${result.Entries.length} entries would change${steps}${drift}.`)
     isDifferent ||= changed.length > 0 || keepsRoute(result)
   }
   if (exitCode && isDifferent) throw new UserError('', 2)
@@ -151,7 +152,7 @@ function printKept(call: WriteCall, { Kept, Partition }: WriteAllResult, explain
     say(call.context, withFlags(advised`${text}: ${isthmus`config delete --kind ${kind} --name ${name} ${partition}`}`, call))
   for (const { Kind, Name, Reason, IsDrift } of Kept) {
     if (IsDrift || explainsAll) say(call.context, visible(`Not pruned: ${Kind}/${Name}: ${Reason}`))
-    if (IsDrift) sayDeletion('  Restore its file, or run', Kind, Name)
+    if (IsDrift) sayDeletion('  Restore its file. To delete it anyway, once no other entry needs it', Kind, Name)
   }
   const others = Kept.flatMap(({ Kind, Name, IsDrift }) => (IsDrift ? [] : `${Kind}/${Name}`))
   if (others.length === 0) return

@@ -18,9 +18,9 @@ const isQuick = file =>
 
 process.env.TAP_TIMEOUT ??= '600'
 const given = process.argv.slice(2)
-const unknown = given.find(file => !existsSync(file))
+const unknown = given.find(file => !file.endsWith('.test.ts') || !existsSync(file))
 if (unknown !== undefined) {
-  console.error(`there is no test file ${unknown}; for options and suffixes, use npm test`)
+  console.error(`${unknown} is no test file; name one such as test/lib/text/hcl.test.ts. For options and suffixes, use npm test`)
   process.exit(1)
 }
 const unitTests = () => globSync(['test/{lib,mesh,wire}/**/*.test.ts', 'test/tidy.test.ts']).sort().filter(isQuick)

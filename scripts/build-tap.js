@@ -15,6 +15,7 @@ export async function buildTap(root) {
     bundle: true,
     platform: 'node',
     format: 'esm',
+    alias: { 'async-hook-domain': join(import.meta.dirname, 'runner', 'tap-domain.js') },
     banner: { js: "import { createRequire as requireFrom } from 'node:module'\nconst require = requireFrom(import.meta.url)" },
     logLevel: 'warning',
   })

@@ -29,6 +29,17 @@ t.test('a file passes only if it asserts something and ends well', async t => {
   t.match(await run(testFile(`t.pass('a'); process.on('exit', () => (process.exitCode = 3))`)), { fail: 1, details: /exit code 3/ })
 })
 
+t.test('an uncaught error fails the test that has caused it, or else the file', async t => {
+  const file = testFile(`
+    const never = new Promise(() => {})
+    t.test('throws', () => (setImmediate(() => { throw new Error('thrown') }), never))
+    t.test('rejects', () => (Promise.reject(new Error('rejected')), never))
+    const { promise: hasEnded, resolve } = Promise.withResolvers()
+    t.test('ends first', async t => { hasEnded.then(() => { throw new Error('late') }); t.pass('a') })
+    t.test('goes on', async t => { resolve(); await new Promise(setImmediate); t.pass('b') })`)
+  t.match(await run(file), { pass: 2, fail: 3, details: /not ok 1 - throws.*not ok 2 - rejects.*not ok 5 - late/s })
+})
+
 t.test('a command fails at its timeout, and leaves no process behind', async t => {
   t.match(await runCommand(['sleep', '600'], { timeoutS: 0.1 }), { problem: /did not end within/ })
   const { stdout } = await runCommand(['sh', '-c', 'sleep 600 & echo $!'], { timeoutS: 600 })

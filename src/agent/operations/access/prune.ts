@@ -124,16 +124,19 @@ async function reasonsAgainstRerouting(
     isExported: (name: string, peer: string) => isExportedToPeer(entries.exports, name, peer),
   }
   const escapes = new Map<Deletion, Escape[]>()
-  const harmless = await acceptedItems(routes, async deleted => {
+  let harmless = new Set<Deletion>()
+  await acceptedItems(routes, async deleted => {
     const rerouting = { ...unchanged, after: accessWithout(deleted) }
-    const names = new Set(deleted.flatMap(({ name }) => namesLeadingTo(tables, name).value))
+    // An attempt adds routes to the accepted ones, and changes only the names that lead to those.
+    const names = new Set(deleted.flatMap(each => (harmless.has(each) ? [] : namesLeadingTo(tables, each.name).value)))
     const found = (await mapInSlices(names, name => escapesAt(name, rerouting))).flat()
     // A route is refused for good only in an attempt that has added it alone, as the last one.
     escapes.set(deleted.at(-1)!, found)
+    if (found.length === 0) harmless = new Set(deleted)
     return found.length === 0
   })
   const reasons = new Map<string, string>()
-  for (const route of new Set(routes).difference(new Set(harmless)))
+  for (const route of new Set(routes).difference(harmless))
     for (const { target, restriction, entry } of escapes.get(route)!) {
       reasons.getOrInsert(entryKey(route), `its deletion could let calls escape ${restriction} at ${target}`)
       if (entry) reasons.set(entryKey({ kind: 'service-intentions', name: entry }), `it restricts the calls of ${entryLabel(route)}`)

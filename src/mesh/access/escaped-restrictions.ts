@@ -37,13 +37,17 @@ export interface Rerouting {
 export function escapesAt(name: string, rerouting: Rerouting): Escape[] {
   const { formerChain, after } = rerouting
   const routes = routesOf(name, after.entries.chain?.(name))
-  return routesOf(name, formerChain(name)).flatMap(old => {
+  const former = routesOf(name, formerChain(name))
+  return former.flatMap(old => {
     if (old.target === '' || old.isFailover) return []
     // If the router remains, its route takes the same requests as before.
     const same = routes.filter(each => isSameJson(each.match, old.match))
     const successors = same.length > 0 ? same : routes.filter(each => mayMatchBoth(each.match, old.match))
-    if (successors.some(each => !each.isFailover && isSameName(each.target, old.target))) return []
-    return successors.flatMap(next => (next.target === '' ? [] : escapesBetween(name, old, next, rerouting)))
+    // While the old target remains, its calls move only to targets that these requests have not had before.
+    const remains = successors.some(each => !each.isFailover && isSameName(each.target, old.target))
+    const isNew = ({ target }: PartnerRoute) => !former.some(each => isSameName(each.target, target) && isSameJson(each.match, old.match))
+    const gaining = successors.filter(each => each.target !== '' && (!remains || isNew(each)))
+    return gaining.flatMap(next => escapesBetween(name, old, next, rerouting))
   })
 }
 

@@ -69,6 +69,11 @@ t.test('a limit of paths is escaped only if it refuses a request of the route', 
   t.strictSame(escapes([open, limited], rewriting('/')), ['a limit of paths or methods at orders'], 'a rewrite to any path')
 })
 
+t.test('a restriction is escaped if a remaining splitter sends only some of the calls to the old target', async t => {
+  const partly = { ...splitter, splits: [{ weight: 90 }, { weight: 10, service: 'orders' }] }
+  t.strictSame(escapes([open, partly, restrictions['a JWT requirement']('orders')]), ['a JWT requirement at orders'])
+})
+
 t.test('a local caller, such as an ingress gateway, escapes a denial too', async t => {
   const local = (action: string) => [{ name: 'ingress', action }]
   t.strictSame(escapes([intentions('api', local('allow')), intentions('orders', local('deny'))]), ['a denial at orders'])

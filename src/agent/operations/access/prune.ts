@@ -24,6 +24,7 @@ import { claimsOf, sourceMeta } from '../../../mesh/sharing/claims.ts'
 import { hasItems } from '../../../mesh/sharing/entry-items.ts'
 import { membersOf } from '../../../mesh/sharing/share-members.ts'
 import { entryKey, entryLabel, type EntryName } from '../../../mesh/validation/entry-set.ts'
+import { sharingView } from '../../mesh/sharing/sharing-view.ts'
 import { beginsChain, chainKinds, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import { changedTables, entrySetOf, type EntryTables, snapshotOf, writeOf } from '../../state/catalog/entries/changed-tables.ts'
 import type { EntryDeletion, EntryWrite } from '../../state/catalog/entries/config-entries.ts'
@@ -108,6 +109,7 @@ async function reasonsAgainstRerouting(
   tables: EntryTables,
   call: AccessRequest,
 ): Promise<Map<string, string>> {
+  if (routes.length === 0) return new Map()
   const { config, acl } = call.agent
   const context = { defaultAction: acl.defaultIntention().value }
   const entries = entrySetOf(tables)
@@ -115,7 +117,7 @@ async function reasonsAgainstRerouting(
     const { get, ...place } = withChanges(entriesIn(entries, config.datacenter), deleted)
     return new PartnerAccess(routedEntries(get, place), context)
   }
-  const stored = routedEntries((kind, name) => call.unfiltered.configEntry(kind, name).value, { ...config, partition: call.partition })
+  const stored = sharingView({ tables: call.unfiltered, datacenter: config.datacenter }).access.entries
   const written = accessWithout([]).entries
   const unchanged = {
     // The written entries may be valid only without the routes, for example if a protocol becomes tcp.

@@ -17,7 +17,7 @@ const answerLimits = { maxBytes: 1024 * 1024, timeoutMs: 10_000 } as const
 /** Error codes for the HTTP statuses that a caller may want to distinguish. */
 const codes: Partial<Record<number, ErrorCode>> = { 400: 'bad-request', 403: 'permission-denied', 404: 'not-found', 409: 'conflict' }
 
-export interface Connecting {
+interface Connecting {
   /** Set for a client that makes frequent calls. */
   keepAlive?: boolean
   /** Closes a keep-alive connection that has been unused for this time. */

@@ -16,7 +16,7 @@ import { observedPath } from '../../wire/proxies/observed.ts'
 import { TrafficAsk, trafficReportPath, type TrafficReport, trafficWindowMs, reportLimits } from '../../wire/proxies/traffic-report.ts'
 import { durationBoundsMs } from '../telemetry/durations.ts'
 import type { ProxyMetrics } from '../telemetry/metrics.ts'
-import { type Connecting, InternalClient } from '../../api-client/internal-client.ts'
+import { InternalClient } from '../../api-client/internal-client.ts'
 import { CallOutcomes } from './call-outcomes.ts'
 import { PeerCalls } from './peer-calls.ts'
 import { TrafficHistory } from './traffic-history.ts'
@@ -42,9 +42,10 @@ const repeatNamesMs = 300_000
  * A keep-alive connection saves a TLS handshake for each report. The proxies of the agent's own host share a connection limit, which allows
  * for one more connection of each sidecar only on loopback. They close theirs when the agent stops asking.
  */
-function connectingTo({ url, node }: AgentAddress): Connecting {
-  if (!url.startsWith('https:')) return {}
-  return node === undefined ? { keepAlive: isLoopbackHost(hostOfUrl(url)), idleMs: 5000 } : { keepAlive: true }
+function clientOf(agent: AgentAddress): InternalClient {
+  const isTls = agent.url.startsWith('https:')
+  const client = new InternalClient(agent, { keepAlive: isTls && agent.node !== undefined })
+  return isTls && agent.node === undefined && isLoopbackHost(hostOfUrl(agent.url)) ? client.forBursts() : client
 }
 
 export class TrafficReporter {
@@ -70,7 +71,7 @@ export class TrafficReporter {
     const { agent, metrics, signal } = options
     this.#options = options
     this.#warnings = new UpstreamWarnings(options.logger)
-    this.#agent = new InternalClient(agent, connectingTo(agent))
+    this.#agent = clientOf(agent)
     signal.addEventListener('abort', () => this.#agent.close(), { once: true })
     this.#peerCalls = new PeerCalls(peerCalls => this.#agent.put(observedPath(options.proxyId), { sightings: [], peerCalls }, signal))
     this.#samples = [takeSample(metrics, performance.now())]

@@ -132,7 +132,8 @@ export async function wireAgent(given: AgentConfig, options: WiringOptions): Pro
     const { promise: left, resolve: leave } = resolvable()
     const { security, ...opened } = await openData(given, { ...options, clock, onOutdated: leave }, closing)
     const { config } = security
-    const { aclRecords, members, leaderStore, localNode, elected, showOwn, formatChange, shared: sightings, recordsOf, ...data } = opened
+    const { aclRecords, members, leaderStore, localNode, elected, showOwn, formatChange, hasOlderServers, ...rest } = opened
+    const { shared: sightings, recordsOf, ...data } = rest
     const { store, tables, catalog, sessions, servers } = data
     const writes = new WriteFailures(clock)
     store.onWrite = storeMetrics(metrics, writes)
@@ -179,6 +180,7 @@ export async function wireAgent(given: AgentConfig, options: WiringOptions): Pro
       datacenter: config.datacenter,
       maxUnpackedBytes: config.limits.snapshotMaxUnpackedSize,
       migrations: options.migrations,
+      hasOlderServers,
       onNewKey: () => acl.agentTokens.sealAgain(),
       prepareRestore: local => {
         const restoreAgent = localAgent.prepareRestore(local)
@@ -293,6 +295,7 @@ export async function wireAgent(given: AgentConfig, options: WiringOptions): Pro
       store,
       leaderStore,
       shared: sightings,
+      hasOlderServers,
       recordsOf,
       ofPartition,
       writes,

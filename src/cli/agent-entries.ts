@@ -7,7 +7,8 @@ import type { OutcomeContext } from '../mesh/explain/outcome.ts'
 import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { apiPath } from '../api-client/api-path.ts'
-import { type Revocations, revocationsIn } from '../mesh/access/revocations.ts'
+import { Revocations } from '../mesh/revocation/revocations.ts'
+import { revocationOfRow, type RevocationRow, revocationsPath } from '../wire/sharing/revocations.ts'
 import { withStoredTerms } from '../mesh/sharing/share-state.ts'
 import { listIfKnown } from './list-entries.ts'
 
@@ -30,6 +31,8 @@ export interface AgentEntries {
   context: OutcomeContext
   /** Names of the services in the catalog, without their sidecars. */
   services: string[]
+  /** True if the token may not read the revocations. */
+  lacksRevocations?: boolean
 }
 
 export async function agentEntries(client: AgentClient, more: readonly ConfigEntry[] = []): Promise<AgentEntries> {
@@ -41,28 +44,34 @@ export async function agentEntries(client: AgentClient, more: readonly ConfigEnt
     ...kinds.map(kind => read(client.json('GET', apiPath('/v1/config/:kind', kind)))),
     ...optionalKinds.map(kind => listIfKnown(client, kind)),
   ])
-  const entries = lists.flat().map((each, i) => withRevocationMarks(entryOf(each, `entry ${i} of the agent`)))
+  const entries = lists.flat().map((each, i) => withStrictDenials(entryOf(each, `entry ${i} of the agent`)))
   const datacenter = (chain ? client.parse(chain.body).Chain : client.parse(self.body).Config).Datacenter
   const defaultAction = (chain ?? self).headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
   const services = Object.keys(await read(client.json('GET', '/v1/catalog/services'))).filter(each => !each.endsWith('-sidecar-proxy'))
-  return { entries: new EntrySet([...entries, ...more]), context: { datacenter, defaultAction }, services }
+  const rows = await revocationRows(client)
+  const revocations = new Revocations(rows?.map(revocationOfRow) ?? [])
+  return {
+    entries: new EntrySet([...entries, ...more], undefined, revocations),
+    context: { datacenter, defaultAction },
+    services,
+    lacksRevocations: !rows,
+  }
 }
 
-/** The API shows that a denial is a revocation only by its description. */
-function withRevocationMarks(entry: ConfigEntry): ConfigEntry {
+/** The API shows that a denial is strict only by its description. */
+function withStrictDenials(entry: ConfigEntry): ConfigEntry {
   if (entry.kind !== 'service-intentions') return entry
   return { ...entry, sources: entry.sources.map(each => (each.action === 'deny' ? withStoredTerms(each, undefined) : each)) }
 }
 
 /** Returns undefined if the token may not read the revocations. An agent without the route, such as Consul, has none. */
-export async function agentRevocations(client: AgentClient): Promise<Revocations | undefined> {
-  const reading = client.json('GET', '/v1/internal/isthmus/revocations').catch((error: unknown) => {
+export function revocationRows(client: AgentClient): Promise<RevocationRow[] | undefined> {
+  const reading = client.json('GET', revocationsPath).catch((error: unknown) => {
     if (statusOf(error) === 404) return []
     if (statusOf(error) === 403) return undefined
     throw error
   })
-  const histories = await doing('reading the revocations of the agent', reading)
-  return histories && revocationsIn(histories)
+  return doing('reading the revocations of the agent', reading)
 }
 
 /** Reads the config entries of gateways. They are parsed but not validated, because the API returns a certificate without its private key. */

@@ -24,7 +24,7 @@ await t.test('an access report has the words of its commands, and the CLI append
 
 await t.test('a refused renewal advises a command for the same agent, or for an app the flag to add', async t => {
   await run('share wiki --with web@east --for 1h')
-  await agent.parts.configEntries.revokeShares(entries => {
+  await agent.parts.configEntries.items.revoke(entries => {
     const entry = entries.intentions('wiki')!
     return [{ ...entry, sources: entry.sources.map(each => deniedIfExpired(each, Date.now() + 7_200_000)) }]
   })
@@ -47,7 +47,7 @@ await t.test('a restore adds the partition to the commands for it', async t => {
   await run('unshare db --with web@east --partition shop')
   const { stdout } = await run(`snapshot restore ${backup}`)
   t.match(stdout, /^Partition shop: Open again: web@east .* api --with web@east --partition shop --http-addr \S+$/m)
-  t.match(stdout, /^Stays closed: db for web@east\. .* share db --with web@east --partition shop --http-addr \S+$/m)
+  t.match(stdout, /^Stays closed: db for web@east\. .* unshare db --with web@east --lift --partition shop --http-addr \S+$/m)
 })
 
 await t.test('a warning and a problem have the words of their commands', async t => {

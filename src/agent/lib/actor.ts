@@ -31,7 +31,7 @@ export interface Actor {
   changes?: CommittedChange[]
   /** Set if a Kubernetes resource will undo this actor's change. It names the resource, and the command that edits it. */
   undoneBy?: string | undefined
-  /** If set, it gets a note for each revoked call that this actor's writes would have opened. */
+  /** If set, it gets a note for each revoked call that the entries allow which this actor writes. */
   keptClosed?: AdviceText[]
 }
 
@@ -70,4 +70,11 @@ export function refineActor(more: Partial<Actor>): void {
 
 export function currentActor(): Actor | undefined {
   return storage.getStore()?.actor
+}
+
+/** Returns who is acting and when, for a record that people read. The user's name is the client's claim. */
+export function attribution(): { by: string | undefined; at: string } {
+  const { claimedUser, name, token } = currentActor() ?? {}
+  const [user, accessor] = [claimedUser ?? name, token && `token ${token.accessorId.slice(0, 8)}`]
+  return { by: user && accessor ? `${user} (${accessor})` : (user ?? accessor), at: new Date().toISOString().replace(/\.\d+/, '') }
 }

@@ -10,20 +10,17 @@ import { messageOf } from '../../lib/errors.ts'
 import type { ImportedServices } from '../../mesh/config/imported-services.ts'
 import type { ResourceKind } from '../resources/kinds.ts'
 import { accessLines, shortened } from '../../wire/sharing/access-report.ts'
-import { withGroupsExpanded } from '../../agent/mesh/sharing/group-changes.ts'
+import { asEnforced } from '../../agent/mesh/sharing/enforced-changes.ts'
 
-/**
- * Runs a write of config entries for the resource `source` (`NAMESPACE/NAME`). The report follows in the background.
- * `keptClosed` gets a note for each revoked call that the write would have opened.
- */
+/** Runs a write of config entries for the resource `source` (`NAMESPACE/NAME`). The report follows in the background. */
 export async function writeEntries<T>(
   scope: ResourceScope,
   kind: ResourceKind,
   source: string,
   operation: string,
   write: () => Promise<T>,
-  keptClosed: AdviceText[] = [],
 ): Promise<T> {
+  const keptClosed: AdviceText[] = []
   const committed: CommittedChange[] = []
   try {
     const noted = () => {
@@ -32,7 +29,7 @@ export async function writeEntries<T>(
     }
     return await asResource(source, operation, noted, committed)
   } finally {
-    const changes = withGroupsExpanded(committed, scope.parts.tables)
+    const changes = asEnforced(committed, scope.parts.tables)
     scope.enforcement.written(kind, source, changes)
     report(scope, kind, source, changes, changes.length > 0 ? keptClosed : []).catch((error: unknown) =>
       scope.cluster.logger.warn({ resource: source, error: messageOf(error) }, 'cannot report the effect of a resource on partners'),

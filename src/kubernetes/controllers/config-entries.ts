@@ -3,6 +3,7 @@
  * last valid entry stays. An entry is deleted only when complete lists from the API server show that its resource is gone. `isthmus share`
  * and `isthmus import` also write some kinds of entry. In those, a resource owns only its own items, not the whole entry (entry-parts.ts).
  */
+import { asWritten } from '../../mesh/sharing/group-expansion.ts'
 import { plainText } from '../../lib/text/advice.ts'
 import { currentActor, refineActor } from '../../agent/lib/actor.ts'
 import { warningsForWrite } from '../../agent/apis/http/endpoints/config/write-warnings.ts'
@@ -146,7 +147,7 @@ async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResou
   }
   const holder = holders.get(nameKey(name))
   if (holder !== undefined) throw new MeshError('invalid', `${holder} already defines ${kind} ${name}; merge the two resources`)
-  const stored = tables.configEntry(kind, name).value
+  const stored = asWritten(tables.configEntry(kind, name).value)
   if (isTenants && stored && !hasItems(stored) && stored.meta?.[sourceMeta] === undefined)
     throw new MeshError('invalid', `the entry was written outside Kubernetes; run: isthmus config delete --kind ${kind} --name ${name}`)
   // Record the resource as the entry's holder before validating it, so that an invalid edit does not delete the stored entry. A resource

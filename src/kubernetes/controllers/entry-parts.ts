@@ -3,6 +3,13 @@
  * exports and so on) that one resource defines in one entry. All parts of a resource change in one transaction, unless they
  * are too large for one (see `changeClaimed`).
  */
+import { storedEntriesOf } from '../../agent/state/catalog/entries/changed-tables.ts'
+import { originKey } from '../../mesh/authorization/effective-access.ts'
+import { coversService } from '../../mesh/names/imported-hosts.ts'
+import type { Call } from '../../mesh/revocation/revocation.ts'
+import { staysClosedNotes } from '../../mesh/access/revocation-text.ts'
+import { WrittenAccess } from '../../mesh/access/written-access.ts'
+import { serviceOfMember } from '../../mesh/sharing/share-members.ts'
 import { changeView, type ChangeView, type EntryChange } from '../../agent/state/catalog/entries/change-view.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { compareText } from '../../lib/collections/order.ts'
@@ -15,7 +22,7 @@ import { deniedIfExpired, grantsAccess, isCaller } from '../../mesh/sharing/shar
 import { protocolOf } from '../../mesh/config/protocol.ts'
 import { isSameName, nameKey } from '../../mesh/names/service-name.ts'
 import { membersOnlyIn, type SamenessGroup } from '../../mesh/config/sameness-group.ts'
-import { type AdviceText, plainText } from '../../lib/text/advice.ts'
+import { plainText } from '../../lib/text/advice.ts'
 import { asWritten, groupsNamedBy } from '../../mesh/sharing/group-expansion.ts'
 import { keyOf, type CustomResource } from '../api/objects.ts'
 import { type ResourceKind, entryKinds, sharingKinds } from '../resources/kinds.ts'
@@ -111,12 +118,29 @@ export class EntryParts {
   async #write(id: string, plan: Plan, operation: string): Promise<{ problems: string[]; notes: string[] }> {
     const { tables, configEntries } = this.#scope.parts
     let outcome = this.#merge(id, plan, changeView(tables))
-    if (outcome.changes.length === 0) return outcome
-    const write = () => configEntries.changeClaimed(view => (outcome = this.#merge(id, plan, view)).changes)
+    const write = () => configEntries.items.changeClaimed(view => (outcome = this.#merge(id, plan, view)).changes)
     const kind = [...entryKinds, ...sharingKinds].find(each => id.startsWith(`${each.kind.toLowerCase()}/`))!
-    const keptClosed: AdviceText[] = []
-    await writeEntries(this.#scope, kind, id.slice(id.indexOf('/') + 1), operation, write, keptClosed)
-    return { ...outcome, problems: [...outcome.problems, ...keptClosed.map(plainText)] }
+    if (outcome.changes.length > 0) await writeEntries(this.#scope, kind, id.slice(id.indexOf('/') + 1), operation, write)
+    return { ...outcome, problems: [...outcome.problems, ...this.#revokedNotes(outcome.parts)] }
+  }
+
+  /** Names the revoked calls that a resource's own items allow. Its entries may also have the items of others. */
+  #revokedNotes(parts: readonly Part[]): string[] {
+    const { tables } = this.#scope.parts
+    const revocations = tables.revocations().value
+    if (revocations.all.length === 0) return []
+    const access = new WrittenAccess(storedEntriesOf(tables, this.#scope.cluster.agent.config.datacenter))
+    const grants = (item: Item, { service, peer, caller }: Call) => {
+      if (item.type === 'import') return coversService(item.service, service) && [caller, '*'].includes(item.caller ?? '')
+      if (item.type === 'export')
+        return isSameName(item.service, service) && item.peer === peer && serviceOfMember(changeView(tables), service)
+      const source = item.type === 'source' && grantsAccess(item.source) && item.source
+      return source && (source.samenessGroup || originKey(source) === peer) && [caller, '*'].includes(source.name)
+    }
+    const calls = parts
+      .values()
+      .flatMap(part => access.revokedGrants(revocations, [part]).filter(call => part.items.some(each => grants(each, call))))
+    return staysClosedNotes(calls, tables.partitionName).map(plainText)
   }
 
   #merge(id: string, plan: Plan, view: ChangeView) {
@@ -142,6 +166,7 @@ export class EntryParts {
       byPlace.set(placeKey(part), { ...part, items: [...(byPlace.get(placeKey(part))?.items ?? []), ...part.items] })
     const merged = [...byPlace.values()].map(merge)
     return {
+      parts,
       changes: merged.flatMap(each => each.changes),
       notes: [...new Set(merged.flatMap(each => each.notes))],
       problems: [...problems, ...merged.flatMap(each => each.problems)],

@@ -11,7 +11,7 @@ import { claimsOf, kubectlName, withClaims, type Claim } from '../../mesh/sharin
 import { entryOfItems, itemKey, itemsOf, itemText, type Item, type ItemEntry, type ItemKind } from '../../mesh/sharing/entry-items.ts'
 import type { IntentionSource } from '../../mesh/config/intention-entry.ts'
 import { grantsAccess } from '../../mesh/sharing/shares.ts'
-import { hasExpired, isRevocation, wasDenied } from '../../mesh/sharing/share-state.ts'
+import { hasExpired, isStrictDenial, wasDenied } from '../../mesh/sharing/share-state.ts'
 
 /** The items that a resource defines in one entry. */
 export interface Part {
@@ -132,7 +132,7 @@ function removalAdvice(source: IntentionSource, service: string): string {
   const [caller, called] = [source.peer ? `${source.name}@${source.peer}` : source.name, service].map(each => shellWord(each))
   const command = source.peer ? `isthmus unshare ${called} --with ${caller}` : `isthmus intention delete ${caller} ${called}`
   const peer = source.peer && shellWord(source.peer)
-  if (peer && isRevocation(source)) return `an operator runs: ${command} --lift`
+  if (peer && isStrictDenial(source)) return `an operator runs: ${command} --lift`
   if (peer && grantsAccess(source)) return `an operator runs: isthmus unshare ${called} --peer ${peer}; isthmus share --resume ${peer}`
   if (grantsAccess(source)) return `delete this resource, run "${command}", and apply it again`
   // `isthmus unshare` does not remove a denial, so advise editing the entry instead.

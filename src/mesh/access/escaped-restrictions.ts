@@ -5,15 +5,16 @@
  * A call that fails only because no intention of the old target names its caller was never restricted on purpose, so it escapes nothing.
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
-import { type Access, type Caller, originKey } from '../authorization/effective-access.ts'
+import { type Access, type Caller, originKey, originOfKey } from '../authorization/effective-access.ts'
 import { keepsJwt } from '../authorization/stricter-jwt.ts'
 import { expiryMsOf } from '../config/intention-entry.ts'
 import { isWithinQuota } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
+import type { Revocations } from '../revocation/revocations.ts'
+import { shareCall } from './revoked-shares.ts'
 import type { DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { PartnerAccess } from './partner-access.ts'
 import { mayMatchBoth, type PartnerRoute, routesOf } from './partner-routes.ts'
-import { isRevoked, marksFor, type Revocations } from './revocations.ts'
 import { coversShare, keepsPaths } from './route-samples.ts'
 
 export interface Escape {
@@ -55,9 +56,7 @@ function escapesBetween(name: string, old: PartnerRoute, next: PartnerRoute, rer
   const { direct } = rerouting.after
   return callersOf(name, [old.target, next.target], rerouting).flatMap(caller => {
     // A revocation holds even if the entries allow the call, as files that still list the caller do.
-    const { peer } = caller
-    const isRevokedAt = (service: string) =>
-      peer && isRevoked(marksFor(rerouting.revocations, peer), { kind: 'share', service, peer, caller: caller.name })
+    const isRevokedAt = (service: string) => rerouting.revocations.closing(shareCall(service, caller)) !== undefined
     const rules = [direct.of(caller, next.target), direct.acrossRoutes(caller, name) ?? []].flat()
     if (isRevokedAt(next.target) || rules.some(each => each.requests === 'none')) return []
     const former = direct.of(caller, old.target)
@@ -69,12 +68,12 @@ function escapesBetween(name: string, old: PartnerRoute, next: PartnerRoute, rer
 /** Returns the callers that may be restricted at the first of the `targets`, as far as intentions and revocations tell them apart. */
 function callersOf(name: string, targets: readonly string[], { after, revocations, isExported }: Rerouting): Caller[] {
   const sources = [targets[0]!, '*'].flatMap(each => after.entries.intentions(each)?.sources ?? [])
-  const origins = [...sources, ...[...revocations.keys()].map(peer => ({ peer }))]
+  const origins = [...sources, ...[targets[0]!, '*'].flatMap(each => revocations.origins(each).map(originOfKey))]
   return [...new Map(origins.map(each => [originKey(each), each])).values()].flatMap(origin => {
-    const { peer } = origin
+    const { peer, partition } = origin
     if (peer && !isExported(name, peer)) return []
-    const marked = peer ? marksFor(revocations, peer).map(each => ({ name: each.caller, peer })) : []
-    return [...after.direct.callersOf([name, ...targets], origin), ...marked]
+    const revoked = revocations.at(targets[0]!, originKey(origin)).map(each => ({ name: each.caller, peer, partition }))
+    return [...after.direct.callersOf([name, ...targets], origin), ...revoked]
   })
 }
 

@@ -4,6 +4,7 @@
  */
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { MeshError } from '../../lib/errors.ts'
+import { advised, isthmus } from '../../lib/text/advice.ts'
 import { callerText } from './access-text.ts'
 import { type Access, EffectiveAccess, sourcesFrom } from '../authorization/effective-access.ts'
 import { isInAuditMode } from '../authorization/intention-sources.ts'
@@ -15,12 +16,14 @@ import { isSameName, nameKey } from '../names/service-name.ts'
 import { neverExported } from '../routing/exported.ts'
 import { isOfCommand, withCommandsNeed } from '../sharing/claims.ts'
 import { defaultsOf, membersOf, withMembers } from '../sharing/share-members.ts'
-import { type StoredSource, hasExpired, isRevocation } from '../sharing/share-state.ts'
+import { shareCall } from './revoked-shares.ts'
+import { type StoredSource, hasExpired, isStrictDenial } from '../sharing/share-state.ts'
 import {
   type PeerCaller,
   type ShareEntries,
   type ShareEntry,
   type ShareTerms,
+  deniedIfExpired,
   expiryText,
   exportItem,
   grantOf,
@@ -29,7 +32,7 @@ import {
   permissionsOf,
   renewalAdvice,
   requestTermsOf,
-  revocationOf,
+  strictDenial,
   type GroupedEntries,
   withIntentions,
 } from '../sharing/shares.ts'
@@ -44,8 +47,12 @@ export function share(entries: ShareEntries, services: readonly string[], caller
     let { sources } = entry
     for (const caller of callers) {
       const at = positionOf(caller, { ...entry, sources }, terms)
-      const before: StoredSource | undefined = revokedGroupSource(entries, service, caller) ?? sources[at]
       const inherited = inheritedSource(entries, service, caller, terms)
+      const before: StoredSource | undefined = isEnded(entries, service, caller)
+        ? inherited
+          ? undefined
+          : formerSource(entries, service, caller, terms)
+        : sources[at]
       const kept = inherited
         ? {
             ...inherited,
@@ -71,16 +78,39 @@ export function share(entries: ShareEntries, services: readonly string[], caller
   return [exports, ...intentions, ...others]
 }
 
-/** Returns the source that a sameness group would give the caller, if a revocation overrides it. A new share then starts from its terms. */
-function revokedGroupSource(entries: ShareEntries, service: string, caller: PeerCaller): StoredSource | undefined {
-  const sourceIn = ({ intentions }: GroupedEntries) => sourcesFrom(intentions(service), caller).find(each => isCaller(each, caller))
-  const present = sourceIn(entries)
-  if (!present || !isRevocation(present)) return undefined
-  const withoutRevocations = [service, '*'].flatMap(name => {
+/** True if the caller is revoked, or has a strict denial, and has no share of its own whose terms a new share could keep. */
+function isEnded(entries: ShareEntries, service: string, caller: PeerCaller): boolean {
+  const own = sourcesFrom(entries.intentions(service), caller).find(each => isCaller(each, caller))
+  if (own && (grantsAccess(own) || hasExpired(own))) return false
+  return (own !== undefined && isStrictDenial(own)) || entries.revocations?.closing(shareCall(service, caller)) !== undefined
+}
+
+/**
+ * Returns the share that a revocation has removed, so that sharing again keeps the terms that the request does not state. For example,
+ * `GET /v1` until March stays that. If the share would have expired since, it is returned as an expired one.
+ */
+function formerSource(entries: ShareEntries, service: string, caller: PeerCaller, terms: ShareTerms): StoredSource | undefined {
+  const revocation = entries.revocations?.closing(shareCall(service, caller))
+  const { former } = revocation ?? {}
+  if (former !== 'unknown')
+    return (
+      former &&
+      deniedIfExpired(IntentionSource.parse({ ...caller, ...(!former.permissions && { action: 'allow' }), ...former }), Date.now())
+    )
+  if (terms.replace || terms.replaceRequests || permissionsOf(terms)) return undefined
+  throw new MeshError(
+    'bad-request',
+    advised`the share of ${service} with ${callerText(caller)} was revoked, and its terms were not stored, so add --path, --method or --replace; "${isthmus`audit service-intentions ${service}`}" shows the former terms`,
+  )
+}
+
+/** Returns the intentions without their strict denials, in which the sources that those have overridden apply again. */
+function withoutStrictDenials(entries: ShareEntries, service: string): GroupedEntries {
+  const changed = [service, '*'].flatMap(name => {
     const entry = asWritten(entries.intentions(name))
-    return entry ? [[nameKey(name), { ...entry, sources: entry.sources.filter(each => !isRevocation(each)) }] as const] : []
+    return entry ? [[nameKey(name), { ...entry, sources: entry.sources.filter(each => !isStrictDenial(each)) }] as const] : []
   })
-  return sourceIn(withIntentions(entries, new Map(withoutRevocations)))
+  return withIntentions(entries, new Map(changed))
 }
 
 /** Returns the position of the caller's source, or -1. Identities are case-sensitive, so only `replace` may change the spelling of a source. */
@@ -96,19 +126,25 @@ function positionOf(caller: PeerCaller, { name: service, sources }: ServiceInten
 }
 
 /**
- * Returns the live wildcard share from which the caller inherits its other terms. That is the case if the caller has no share of its own,
- * and `terms` set only a quota or an expiry.
+ * Returns the live share of a wildcard or a sameness group from which the caller inherits its other terms. That is the case if the caller
+ * has no share of its own, and either was revoked, or gets only a quota or an expiry.
  */
 export function inheritedSource(entries: ShareEntries, service: string, caller: PeerCaller, terms: ShareTerms): Access['source'] {
-  const setsRequests = terms.replace || terms.replaceRequests || permissionsOf(terms)
-  if (setsRequests || !(terms.expiresAt || Object.values(terms.limits ?? {}).some(each => each !== undefined))) return undefined
+  const wasEnded = isEnded(entries, service, caller)
+  const setsOnlyLimits =
+    !terms.replaceRequests &&
+    !permissionsOf(terms) &&
+    (terms.expiresAt || Object.values(terms.limits ?? {}).some(each => each !== undefined))
+  if (terms.replace || !(wasEnded || setsOnlyLimits)) return undefined
   const entry = entries.intentions(service)
   const ofPeer = sourcesFrom(entry, caller)
   if (ofPeer.some(each => isCaller(each, caller) && (grantsAccess(each) || hasExpired(each)))) return undefined
   const others = entry && { ...entry, sources: ofPeer.filter(each => !isCaller(each, caller)) }
-  const access = new EffectiveAccess({ ...entries, intentions: name => (name === service ? others : entries.intentions(name)) })
-  const { source, requests } = access.of(caller, service)
-  if (source === undefined || requests === 'none') return undefined
+  const view = wasEnded
+    ? withoutStrictDenials(entries, service)
+    : { ...entries, intentions: (name: string) => (name === service ? others : entries.intentions(name)) }
+  const { source, requests } = new EffectiveAccess(view).of(caller, service)
+  if (source === undefined || requests === 'none' || (wasEnded && !grantsAccess(source))) return undefined
   if (source.jwt && !source.audit && (!isSameJson(source.jwt, entry?.jwt) || isInAuditMode(entry)))
     throw new MeshError(
       'bad-request',
@@ -118,8 +154,8 @@ export function inheritedSource(entries: ShareEntries, service: string, caller: 
 }
 
 /**
- * Returns revocations for the callers that the `*` entry denies, because a new wildcard for the service would take precedence. That
- * includes the callers whose source from a sameness group is overridden by such a revocation.
+ * Repeats the written denials of the entry `*` at the service, because a new wildcard there would take precedence. For example, that entry
+ * denies web, and a quota for `*@acme` at api must not admit web. The same holds if such a denial overrides the source of a sameness group.
  */
 function keptDenials(entries: ShareEntries, service: string, peer: string): IntentionSource[] {
   const access = new EffectiveAccess(entries)
@@ -127,10 +163,10 @@ function keptDenials(entries: ShareEntries, service: string, peer: string): Inte
     const caller = { name, peer }
     const { source, requests } = access.of(caller, service)
     const isOverridden = sourcesFrom(entries.intentions(service), caller).some(
-      each => isCaller(each, caller) && groupOf(each) && isRevocation(each),
+      each => isCaller(each, caller) && groupOf(each) && isStrictDenial(each),
     )
     const isDeniedForAll = requests === 'none' && (source?.destination === '*' || isOverridden)
-    return isDeniedForAll && service !== '*' ? revocationOf(caller) : []
+    return isDeniedForAll && service !== '*' ? strictDenial(caller) : []
   })
 }
 

@@ -1,10 +1,12 @@
 /**
  * What a cluster remembers of one service and partner, so that the files of `isthmus apply` open nothing that was revoked or has expired,
- * on whichever host they list it. Its marks restrict all writers, and the rest only files. It is never deleted.
+ * on whichever host they list it. Its revocations close calls, and the rest restricts only files. It is never deleted.
  */
 import * as z from 'zod'
 import { compareText } from '../../lib/collections/order.ts'
 import { nameKey } from '../names/service-name.ts'
+import { closes, type Revocation } from '../revocation/revocation.ts'
+import type { RevocationChanges } from '../revocation/revocations.ts'
 
 interface Expiry {
   caller: string
@@ -29,7 +31,9 @@ export interface History {
   /** The callers that a file has closed, which is no revocation, each with the expiry that it had then. */
   withdrawn: { caller: string; expiresAt?: string | undefined }[]
   expiries: Expiry[]
-  /** Whether a caller is revoked (access/revocations.ts). These callers keep their spelling, because identities are case-sensitive. */
+  /** The list stays when its last revocation is lifted, so that the index of the revocations never decreases. */
+  revocations?: Revocation[] | undefined
+  /** The revocations of release 0.6.0, until they are migrated (access/older-revocations.ts). */
   marks?: { caller: string; isRevoked: boolean }[] | undefined
 }
 
@@ -66,9 +70,15 @@ export type HistoryEvent =
   | ReportedEvent
   | { kind: 'opened'; id: string; caller: string; isByFile: boolean }
   | { kind: 'marked'; id: string; caller: string; isRevoked: boolean }
+  | ({ kind: 'revised'; id: string } & RevocationChanges)
 
-/** Repeating events changes nothing, because all lists are sorted. */
+/** Repeating events changes nothing, because all lists are sorted or distinct. */
 export function afterEvent(history: History, event: HistoryEvent): History {
+  if (event.kind === 'revised') {
+    const removed = new Set(event.removed.map(each => JSON.stringify(each)))
+    const kept = history.revocations?.filter(each => !removed.has(JSON.stringify(each))) ?? []
+    return { ...history, revocations: distinct([...kept, ...event.added]) }
+  }
   const caller = nameKey(event.caller)
   const withoutCaller = (callers: readonly string[]) => callers.filter(each => each !== caller)
   const withCaller = (callers: string[]) => (callers.includes(caller) ? callers : sorted([...callers, caller]))
@@ -113,6 +123,17 @@ export function afterEvent(history: History, event: HistoryEvent): History {
   }
 }
 
+function distinct<Item>(items: readonly Item[]): Item[] {
+  return [...new Map(items.map(each => [JSON.stringify(each), each])).values()]
+}
+
+/** Returns the events that store these changes. */
+export function revisedEvents({ added, removed }: RevocationChanges): HistoryEvent[] {
+  const [ofAdded, ofRemoved] = [added, removed].map(list => Map.groupBy(list, each => historyId(each.kind, each.service, each.peer)))
+  const ids = new Set([...ofAdded!.keys(), ...ofRemoved!.keys()])
+  return Array.from(ids, id => ({ kind: 'revised', id, added: ofAdded!.get(id) ?? [], removed: ofRemoved!.get(id) ?? [] }))
+}
+
 function sorted<Item>(items: Item[]): Item[] {
   return items.sort((a, b) => compareText(JSON.stringify(a), JSON.stringify(b)))
 }
@@ -127,9 +148,8 @@ export function isBarred(history: History, caller: string, nowMs: number): boole
 export const hasPassed = (time: string | undefined, nowMs: number) => Date.parse(time ?? '') < nowMs + 1000
 
 /** True if the caller has left a single file, and no command has revoked it. */
-export function isReleased({ released, marks = [] }: History, caller: string): boolean {
-  const mark = marks.find(each => each.caller === caller) ?? marks.find(each => each.caller === '*')
-  return released.includes(nameKey(caller)) && !mark?.isRevoked
+export function isReleased({ id, released, revocations = [] }: History, caller: string): boolean {
+  return released.includes(nameKey(caller)) && !revocations.some(each => closes(each, { ...subjectOf(id), caller }))
 }
 
 export const isWithdrawn = (history: History, caller: string) => history.withdrawn.some(each => each.caller === nameKey(caller))
@@ -140,16 +160,16 @@ export const expiriesOf = (history: History, caller: string) => history.expiries
 
 /**
  * Returns the history after a restore: files may open only what both the replaced cluster and the backup allow. The withdrawals are those of
- * the backup, because they describe its config entries. A present mark replaces that of the backup.
+ * the backup, because they describe its config entries. The revocations of both stay. A revocation that was lifted since the
+ * backup returns, because the backup's entries may still grant that call, on wider terms than the lift has.
  */
 export function restoredHistory(present: History, saved = emptyHistory(present.id)): History {
   const ended = [present, saved].filter(each => each.hasEnded)
   const allow = (caller: string, { exempt, released }: History) => exempt.includes(caller) || released.includes(caller)
   const isKnown = ({ caller, ttl }: Expiry) => present.expiries.some(each => each.caller === caller && each.ttl === ttl)
-  const savedMarks = saved.marks?.filter(({ caller }) => !present.marks?.some(each => each.caller === caller)) ?? []
-  const marks = sorted([...savedMarks, ...(present.marks ?? [])])
+  const revocations = distinct([...(saved.revocations ?? []), ...(present.revocations ?? [])])
   return {
-    ...(marks.length > 0 && { marks }),
+    ...((present.revocations ?? saved.revocations) && { revocations }),
     id: present.id,
     hasEnded: ended.length > 0,
     exempt: ended[0]?.exempt.filter(caller => ended.every(each => each.exempt.includes(caller))) ?? [],

@@ -5,7 +5,9 @@
  * The target's sidecar learns the name from the TLS server name, or from the mesh gateway that has terminated TLS (called-header.ts). That
  * gateway applies the intentions itself, except for their JWT requirements and quotas.
  */
-import { providersOf, type ServiceIntentions } from '../config/intention-entry.ts'
+import { IntentionSource, providersOf, type ServiceIntentions } from '../config/intention-entry.ts'
+import { precedenceOf } from '../config/intention.ts'
+import type { StoredSource } from '../sharing/share-state.ts'
 import type { Intentions, JwtProviderResource } from '../snapshot/snapshot.ts'
 import { compileOrigin, groupByPeer, type CallerRule } from './authorize.ts'
 import { sourcesOf } from './intention-sources.ts'
@@ -32,12 +34,31 @@ export function withoutJwt({ jwt: _ofEntry, withJwt: _hidden, ...source }: Sourc
 }
 
 /**
- * Returns the sources that follow a call to another service. The `*` entry is not among them, because it applies at the target anyway. JWT
- * requirements move to `withJwt`: a proxy that does not know that field has no keys for them, and would refuse every caller.
+ * Returns the sources that follow a call to another service. JWT requirements move to `withJwt`: a proxy that does not know that field has
+ * no keys for them, and would refuse every caller.
+ *
+ * The rules of the entry `*` apply at the target anyway, so they restrict nothing here. Only its derived denials do: web may be revoked for
+ * all services except stock, and must not reach stock through the name api.
  */
-export function calledSources(entry: ServiceIntentions | undefined, sources = entry?.sources ?? []): Source[] {
-  const ofPeers = sources.filter(each => each.peer)
-  return (entry ? sourcesOf(entry, ofPeers) : []).map(each =>
+export function calledSources(
+  entryOf: (name: string) => ServiceIntentions | undefined,
+  name: string,
+  selected = (entry: ServiceIntentions): StoredSource[] => entry.sources.filter(each => each.peer),
+): Source[] {
+  const [own, wildcard] = [entryOf(name), name === '*' ? undefined : entryOf('*')]
+  const ofWildcard = wildcard ? selected(wildcard) : []
+  const revokedPeers = new Set(ofWildcard.flatMap(each => (each.revocation ? each.peer : [])))
+  const unrestricted = ({ name: caller, peer }: StoredSource, destination: string): Source => ({
+    ...IntentionSource.parse({ name: caller, peer, action: 'allow', precedence: precedenceOf(caller, destination) }),
+    destination,
+  })
+  const compile = (entry: ServiceIntentions | undefined, sources: readonly StoredSource[]) =>
+    sources.flatMap(each => {
+      const isOfWildcard = entry === wildcard || each.copiedFrom?.name === '*'
+      return isOfWildcard && !each.revocation ? unrestricted(each, entry!.name) : sourcesOf(entry!, [each])
+    })
+  const following = ofWildcard.filter(each => revokedPeers.has(each.peer))
+  return [...compile(own, own ? selected(own) : []), ...compile(wildcard, following)].map(each =>
     needsJwt(each) ? Object.assign(withoutJwt(each), { withJwt: { jwt: each.jwt, permissions: each.permissions } }) : each,
   )
 }

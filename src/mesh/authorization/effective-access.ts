@@ -39,6 +39,11 @@ export function originKey({ peer, partition }: Origin): string {
   return peer || (partition ? names.partitionSource(partition) : '')
 }
 
+export function originOfKey(key: string): Origin {
+  const prefix = names.partitionSource('')
+  return key.startsWith(prefix) ? { partition: key.slice(prefix.length) } : key ? { peer: key } : {}
+}
+
 const groups = new WeakMap<readonly IntentionSource[], { byOrigin: Map<string, IntentionSource[]>; isComplete: boolean }>()
 /** Most changes concern one peer among many, so a list is searched for the first origins, and indexed only for further ones. */
 const maxSearches = 4
@@ -85,10 +90,11 @@ export class EffectiveAccess {
   /** Returns the rule of a called name that also applies where the name is routed to another service (called-name.ts), if there is one. */
   acrossRoutes({ name: caller, peer }: Caller, name: string): Access | undefined {
     if (!peer) return undefined
-    const [key, entry] = [`${peer}/${nameKey(name)}`, this.#entries.intentions(name)]
+    const key = `${peer}/${nameKey(name)}`
     if (!this.#called.has(key)) {
       const httpLike = isHttpLike(this.#entries.protocol(name))
-      this.#called.set(key, new CalledName(calledSources(entry, sourcesFrom(entry, { peer })), { httpLike }))
+      const sources = calledSources(this.#entries.intentions, name, entry => sourcesFrom(entry, { peer }))
+      this.#called.set(key, new CalledName(sources, { httpLike }))
     }
     const rule = this.#called.get(key)!.ruleOf(peer, caller)
     return rule && this.#withReason(rule)

@@ -1,15 +1,38 @@
 /**
  * Applies the `imported-services` entries: who may call a peer's service, and which host names lead to it. Without an entry for the peer or for `*`,
- * every local service may call. With one, only the listed pairs may. The functions for one peer need only its entry and that of `*`.
+ * every local service may call. With one, only the listed pairs may. A revoked import is refused in both cases. The functions for one peer need only its entry and that of `*`.
  */
 import { type AdviceText, commandLine, isthmus, withCommands } from '../../lib/text/advice.ts'
 import { hostService } from '../catalog/single-host.ts'
-import type { ImportedService, ImportedServices, ImportException } from '../config/imported-services.ts'
+import { emptyImports, type ImportedService, type ImportedServices, type ImportException } from '../config/imported-services.ts'
 import { coversService, serviceOfHost, servicePlaceholder, type ImportedHost } from '../names/imported-hosts.ts'
-import { nameKey } from '../names/service-name.ts'
+import { isSameName, nameKey } from '../names/service-name.ts'
+import { type Calls, closes, type Revocation } from '../revocation/revocation.ts'
 
 /** The fields of an `imported-services` entry that decide who may call. */
-export type Consent = Pick<ImportedServices, 'name' | 'services' | 'allPeers' | 'exceptions'>
+export type Consent = Pick<ImportedServices, 'name' | 'services' | 'allPeers' | 'exceptions'> & {
+  /** Only in the entry that `withRevokedImports` adds. */
+  revocations?: readonly RevokedImport[] | undefined
+}
+
+type RevokedImport = Pick<Revocation, 'service' | 'peer' | 'caller' | 'except' | 'by' | 'at'>
+
+/** Adds the revocations to a list of entries, as an entry with an empty name. No peer has that name, so the entry allows nothing. */
+export function withRevokedImports<T extends Consent>(entries: readonly T[], revocations: readonly RevokedImport[]): readonly T[] {
+  return revocations.length === 0 ? entries : [...entries, { ...emptyImports(''), revocations } as Consent as T]
+}
+
+export function revokedImportsIn(entries: readonly Consent[]): readonly RevokedImport[] {
+  return entryNamed(entries, '')?.revocations ?? []
+}
+
+export function importRevocation(entries: readonly Consent[], caller: string, service: string, peer: string): RevokedImport | undefined {
+  const all = revokedImportsIn(entries)
+  if (all.length === 0) return undefined
+  return [nameKey(peer), '*']
+    .flatMap(key => lookUp(all, each => each.peer, key))
+    .find(each => closes(each, { service, peer: nameKey(peer), caller }))
+}
 
 /** The `Services` or the `AllPeers` of the entry that `entry` names. */
 export interface ImportList {
@@ -58,21 +81,24 @@ export function importsOfCall(
 
 /** Decides whether the imports allow a call. For a local service, which is always allowed, pass an empty string as the peer. */
 export function mayImport(entries: readonly Consent[], caller: string, service: string, peer: string): boolean {
-  return peer === '' || !importEntryOf(entries, peer) || importsOfCall(entries, caller, service, peer).allowing.length > 0
+  if (peer === '') return true
+  if (importRevocation(entries, caller, service, peer)) return false
+  return !importEntryOf(entries, peer) || importsOfCall(entries, caller, service, peer).allowing.length > 0
 }
 
-/** The entry that decides about a call, and the exception in it that refuses the call, if any. */
+/** The entry that decides about a call, and the exception or the revocation that refuses the call, if any. */
 export interface ImportDecision {
   entry: string
   exception?: ImportException | undefined
+  revocation?: RevokedImport | undefined
 }
 
-/** Explains `mayImport`. Returns undefined if no entry applies. */
+/** Explains `mayImport`. Returns undefined if no entry and no revocation applies. */
 export function importDecision(entries: readonly Consent[], caller: string, service: string, peer: string): ImportDecision | undefined {
   const { allowing, exception } = importsOfCall(entries, caller, service, peer)
-  if (allowing[0]) return { entry: allowing[0].entry }
-  const entry = exception ? '*' : importEntryOf(entries, peer)?.name
-  return entry === undefined ? undefined : { entry, exception }
+  const revocation = importRevocation(entries, caller, service, peer)
+  const entry = allowing[0]?.entry ?? (exception ? '*' : importEntryOf(entries, peer)?.name) ?? (revocation && peer)
+  return entry === undefined ? undefined : { entry, exception: allowing[0] ? undefined : exception, ...(revocation && { revocation }) }
 }
 
 /** Returns the lists whose origins apply to a service. An exception for the caller `host` also ends the origins of the entry `*`. */
@@ -91,8 +117,12 @@ export function importedOrigins(entries: readonly Consent[], service: string, pe
 export function importsOfCaller(entries: readonly Consent[], caller: string): Consent[] {
   const isOwn = ({ callers }: ImportedService) => callers.includes(caller) || callers.includes('*')
   const reduced = ({ name }: ImportedService) => ({ name, callers: [caller] })
-  return entries.map(({ name, services, allPeers, exceptions }) => ({
+  const ofCaller = ({ caller: name }: Calls) => name === caller || name === '*'
+  const ownPart = ({ service, peer, caller: name, except }: RevokedImport) =>
+    name === '*' || isSameName(name, caller) ? { service, peer, caller, except: except?.filter(ofCaller) } : []
+  return entries.map(({ name, services, allPeers, exceptions, revocations }) => ({
     name,
+    ...(revocations && { revocations: revocations.flatMap(ownPart) }),
     services: services.filter(isOwn).map(reduced),
     ...(allPeers && { allPeers: allPeers.filter(isOwn).map(reduced) }),
     ...(exceptions && { exceptions: exceptions.filter(isOwn).map(each => Object.assign(reduced(each), { peer: each.peer })) }),

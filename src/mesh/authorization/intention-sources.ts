@@ -8,7 +8,7 @@ import { precedenceOf } from '../config/intention.ts'
 import { names } from '../snapshot/resource-names.ts'
 import type { Intentions } from '../snapshot/snapshot.ts'
 import { plainHeaderMatch } from '../match/header-match.ts'
-import { hasExpired, type StoredSource, isRevocation } from '../sharing/share-state.ts'
+import { hasExpired, isStrictDenial, type StoredSource } from '../sharing/share-state.ts'
 import { groupAsPeer } from '../config/sameness-group.ts'
 
 type Source = Intentions['sources'][number]
@@ -46,16 +46,18 @@ export function sourcesOf(entry: ServiceIntentions, sources: readonly IntentionS
   return sources.map(each => sourceOf(each, settingsOf(entry)))
 }
 
-export function isInAuditMode(entry: ServiceIntentions | undefined): boolean {
+export function isInAuditMode(entry: Pick<ServiceIntentions, 'meta'> | undefined): boolean {
   return entry?.meta?.[auditMeta] === 'true'
 }
 
-function settingsOf(entry: ServiceIntentions): EntrySettings {
+function settingsOf(entry: Pick<ServiceIntentions, 'name' | 'jwt' | 'meta'>): EntrySettings {
   return { name: entry.name, jwt: entry.jwt, isAudited: isInAuditMode(entry) }
 }
 
-function sourceOf(stored: StoredSource, entry: EntrySettings): Source {
-  const { partition, beforeExpiry: _terms, isRevoked: _mark, isAlsoDenied: _denied, viaGroup: _group, ...source } = stored
+function sourceOf(stored: StoredSource, settings: EntrySettings): Source {
+  const { partition, beforeExpiry: _terms, isRevoked: _old, ignoresAudit: _strict, isAlsoDenied: _denied, ...rest } = stored
+  const { viaGroup: _group, revocation: _revocation, copiedFrom, ...source } = rest
+  const entry = copiedFrom ? { ...settingsOf(copiedFrom), name: settings.name } : settings
   return {
     ...source,
     ...(partition && { peer: names.partitionSource(partition) }),
@@ -66,7 +68,7 @@ function sourceOf(stored: StoredSource, entry: EntrySettings): Source {
     precedence: precedenceOf(source.name, entry.name),
     ...(entry.jwt === undefined ? {} : { jwt: entry.jwt }),
     // An expired or revoked share is denied even in audit mode.
-    ...(entry.isAudited && !hasExpired(stored) && !isRevocation(stored) ? { audit: true } : {}),
+    ...(entry.isAudited && !hasExpired(stored) && !isStrictDenial(stored) ? { audit: true } : {}),
   }
 }
 

@@ -4,6 +4,7 @@
  * how the sets differ. A regex for which no example could be generated is reported, so that "no difference found" is not mistaken for
  * "equal".
  */
+import { chainKinds } from '../routing/routed-names.ts'
 import type { IntentionSource, JwtRequirement, Permission } from '../config/intention-entry.ts'
 import type { PermissionHeader } from '../config/entry-members.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
@@ -92,8 +93,6 @@ export function* boundaryCases(sets: readonly EntrySet[], services: readonly str
   }
   return { cases, unsampled: [...unsampled], cut }
 }
-
-const chainKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
 
 function destinationsOf(sets: readonly EntrySet[], services: readonly string[]): Set<string> {
   const names = new Set(services)

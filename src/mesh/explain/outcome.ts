@@ -182,14 +182,16 @@ export class Outcomes {
   }
 
   #isImported({ service, peer }: ServiceName, { source }: CallEnds): boolean {
-    return mayImport(this.#entries.all('imported-services'), source.service, service, peer)
+    return mayImport(this.#entries.imports, source.service, service, peer)
   }
 
   /** A peer or another partition decides by its own entries. */
   #decidedElsewhere(name: ServiceName, call: CallEnds): TargetOutcome {
     if (!this.#isImported(name, call)) {
-      const { entry, exception } = importDecision(this.#entries.all('imported-services'), call.source.service, name.service, name.peer)!
-      const text = `imported-services/${entry} ${exception ? 'excepts' : 'does not list'} the caller`
+      const { entry, exception, revocation } = importDecision(this.#entries.imports, call.source.service, name.service, name.peer)!
+      const text = revocation
+        ? 'the import was revoked'
+        : `imported-services/${entry} ${exception ? 'excepts' : 'does not list'} the caller`
       return { target: shown(name), verdict: 'deny', rule: '', text }
     }
     const obstacle = this.#context.obstacle?.(this.#entries, call, name)

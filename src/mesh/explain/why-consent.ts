@@ -1,4 +1,5 @@
 /** The step of `why` that checks whether this cluster's imports allow the caller to call a peer's service. */
+import { revokedText } from '../revocation/revocation.ts'
 import { advised } from '../../lib/text/advice.ts'
 import { importCommand, reopenCommand } from '../authorization/imports.ts'
 import type { UpstreamPlan } from '../plan/plan.ts'
@@ -29,12 +30,15 @@ export function consentStep(caller: string, plan: UpstreamPlan, scene: WhyScene)
     const text = `a name of isthmus up --dns reaches only what is imported for ${caller}, and ${resource.peer} has no imports`
     return { step: 'import', state: 'failed', code: 'not-imported', text, next: advised`to allow it: ${importCommand(caller, resource)}` }
   }
-  const { exception } = decision
+  const { exception, revocation } = decision
   const entry = `imported-services/${decision.entry}`
   const from = provenanceOf(entry, scene)
   if (problem?.code !== 'not-imported')
     return { step: 'import', state: 'ok', text: `${entry} lets ${caller} call ${shown(resource)}`, from }
-  const text = `${entry} ${exception ? 'excepts' : 'does not list'} ${caller} for ${shown(resource)}, so its proxy refuses the call`
+  const cause = revocation
+    ? `the import of ${shown(resource)} for ${caller} was ${revokedText(revocation)}`
+    : `${entry} ${exception ? 'excepts' : 'does not list'} ${caller} for ${shown(resource)}`
+  const text = `${cause}, so its proxy refuses the call`
   const command = exception ? reopenCommand(exception) : importCommand(caller, resource)
   return { step: 'import', state: 'failed', code: 'not-imported', text, from, next: advised`to allow it: ${command}` }
 }

@@ -1,4 +1,5 @@
 /** The data about one call that the agent passes to `why`. */
+import type { Caller } from '../authorization/effective-access.ts'
 import type { AdviceText } from '../../lib/text/advice.ts'
 import type { ImportDecision } from '../authorization/imports.ts'
 import type { ConfigEntryKind } from '../config/config-entry.ts'
@@ -7,7 +8,6 @@ import type { Peering, PeeringState } from '../peering/peering.ts'
 import type { GatewayPlan, SidecarPlan } from '../plan/plan.ts'
 import type { ChainRequest, CompiledChain } from '../routing/discovery-chain-compiler.ts'
 import type { Endpoint, Intentions } from '../snapshot/snapshot.ts'
-import type { PeerCaller } from '../sharing/shares.ts'
 import type { IntentionsEntry } from './entry-with-source.ts'
 import type { EdgeFacts } from './why-edge.ts'
 import type { CalledSidecar } from './why-intentions.ts'
@@ -80,10 +80,10 @@ export interface WhyScene {
   /** The service-intentions entry of a service; undefined if there is none. */
   intentionsEntry(service: string): IntentionsEntry | undefined
   /**
-   * Returns an explanation and a next step if the intention for this caller from a peer has expired, if the call was revoked, or if the
+   * Returns an explanation and a next step if the intention for this caller has expired, if the call was revoked, or if the
    * Kubernetes resources that could share the service are suspended. Otherwise returns undefined.
    */
-  endedShare(service: string, caller: PeerCaller): { text: string; next: AdviceText } | undefined
+  endedShare(service: string, caller: Caller): { text: string; next: AdviceText } | undefined
   /** Returns the intentions of a name that also apply where a partner's call is routed to another service. */
   calledName(name: string): CalledName
   /** Describes a running proxy that cannot apply these intentions to the peer's calls to `target`. */

@@ -548,8 +548,8 @@ class Explanation {
    * intention would not do that.
    */
   #withShareEnd(step: WhyStep, service: string): WhyStep {
-    const { service: name, peer } = this.#question.source
-    const ended = peer !== '' && step.state === 'failed' && this.#scene.endedShare(service, { name, peer })
+    const { service: name, peer, partition } = this.#question.source
+    const ended = step.state === 'failed' && this.#scene.endedShare(service, peer ? { name, peer } : { name, partition })
     return ended ? { ...step, text: `${step.text}; ${ended.text}`, next: ended.next, isNextForShare: true } : step
   }
 

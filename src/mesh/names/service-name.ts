@@ -24,8 +24,8 @@ export function sidecarId(serviceId: string): string {
 export interface NamedSource {
   name: string
   precedence: number
-  action: string | undefined
-  permissions: readonly unknown[] | undefined
+  action?: string | undefined
+  permissions?: readonly unknown[] | undefined
 }
 
 /**

@@ -10,7 +10,7 @@ import { expiryMsOf, type IntentionSource, type ServiceIntentions } from '../con
 import { precedenceOf } from '../config/intention.ts'
 import { type GroupMember, memberKey, membersOfGroup, type SamenessGroup } from '../config/sameness-group.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
-import { hasExpired, isRevocation, type StoredSource } from './share-state.ts'
+import { hasExpired, isStrictDenial, type StoredSource } from './share-state.ts'
 
 /** The entries that an expansion depends on. `get` may return written or expanded entries. */
 export interface GroupContext {
@@ -35,7 +35,8 @@ const namedGroups = new WeakMap<ConfigEntry, readonly string[]>()
 
 /** Returns the groups that an entry names, in lower case. */
 export function groupsNamedBy(given: ConfigEntry): readonly string[] {
-  const entry = asWritten(given)
+  const entry = asWritten<ConfigEntry | undefined>(given)
+  if (!entry) return []
   if (!namedGroups.has(entry))
     namedGroups.set(entry, [...new Set(referencesIn(entry).flatMap(each => (each?.samenessGroup ? nameKey(each.samenessGroup) : [])))])
   return namedGroups.get(entry)!
@@ -53,9 +54,9 @@ const expansions = new WeakMap<Expandable, { inputs: unknown[]; entry: Expandabl
 /** Returns the entry itself if it names no group. Resolvers are expanded when their discovery chain is compiled. */
 export function expanded<E extends ConfigEntry | undefined>(given: E, { partition, get }: GroupContext): E {
   if (given?.kind !== 'service-intentions' && given?.kind !== 'exported-services') return given
-  const entry = asWritten<Expandable>(given)
-  const names = groupsNamedBy(entry)
-  if (names.length === 0) return entry as E
+  const entry = asWritten<Expandable | undefined>(given)
+  const names = entry ? groupsNamedBy(entry) : []
+  if (!entry || names.length === 0) return entry as E
   const groups = new Map(names.map(name => [name, get('sameness-group', name)]))
   const wildcard = entry.kind === 'service-intentions' && entry.name !== '*' ? asWritten(get('service-intentions', '*')) : undefined
   const inputs = [wildcard, ...groups.values()]
@@ -74,8 +75,20 @@ export function expanded<E extends ConfigEntry | undefined>(given: E, { partitio
 
 const unedited = new WeakSet<Expandable>()
 
-/** Returns the form in which an entry is stored: with the groups that it names, and without the items that were derived from them. */
+const bases = new WeakMap<ConfigEntry, Expandable | undefined>()
+
+/** Records that revocations have turned `base` into `derived`. Unlike an expanded entry, a derived one must not be edited and stored. */
+export function derivedFrom<E extends Expandable>(base: E | undefined, derived: E): E {
+  bases.set(derived, base)
+  return derived
+}
+
+/**
+ * Returns the form in which an entry is stored: with the groups that it names, and without what was derived from groups and revocations.
+ * Returns undefined for intentions that consist only of derived denials. The tables return those by name, but never in a list.
+ */
 export function asWritten<E extends ConfigEntry | undefined>(given: E): E {
+  if (given && bases.has(given)) return asWritten(bases.get(given)) as E
   if (given === undefined || !(writtenForm in given)) return given
   const { [writtenForm]: written, ...entry } = given as Expanded<Expandable>
   if (unedited.has(given as Expandable)) return written as E
@@ -173,28 +186,28 @@ interface Named {
 
 /**
  * Resolves the conflicts between the sources of one member. A named source beats a derived one for the same caller. A caller for which
- * the named sources end in a revocation stays revoked, although a derived source may have a higher precedence.
+ * the named sources end in a strict denial stays denied, although a derived source may have a higher precedence.
  */
 function applicable(derived: readonly StoredSource[], { service, own, ofWildcard }: Named): StoredSource[] {
   const isNamed = (name: string) => own.some(each => each.name === name)
   const sources = [...Map.groupBy(derived, each => each.name)].flatMap(([name, rivals]) => (isNamed(name) ? [] : strictest(rivals)))
-  if (![...own, ...ofWildcard].some(isRevocation)) return sources
-  const isRevoked = (name: string) => {
+  if (![...own, ...ofWildcard].some(isStrictDenial)) return sources
+  const isDenied = (name: string) => {
     const matching = [own, ofWildcard].flatMap(list =>
       [name, '*'].map(caller => list.filter(each => each.name === caller || (isSameName(each.name, caller) && each.action === 'deny'))),
     )
-    return matching.find(each => each.length > 0)?.some(isRevocation) ?? false
+    return matching.find(each => each.length > 0)?.some(isStrictDenial) ?? false
   }
-  // A derived `*` also covers the callers that only the entry for all services names, and they may differ from `*` in being revoked.
+  // A derived `*` also covers the callers that only the entry for all services names, and they may differ from `*` in being denied.
   const forAll = sources.find(each => each.name === '*')
   const covered = ofWildcard
-    .filter(({ name }) => forAll && !isNamed(name) && !sources.some(each => each.name === name) && isRevoked(name) !== isRevoked('*'))
+    .filter(({ name }) => forAll && !isNamed(name) && !sources.some(each => each.name === name) && isDenied(name) !== isDenied('*'))
     .map(({ name }) => ({ ...forAll!, name, precedence: precedenceOf(name, service) }))
-  return [...covered, ...sources].map(each => (isRevoked(each.name) ? asRevocation(each) : each))
+  return [...covered, ...sources].map(each => (isDenied(each.name) ? asDenial(each) : each))
 }
 
-function asRevocation({ name, peer, partition, precedence, type, viaGroup }: StoredSource): StoredSource {
-  return { name, peer, partition, precedence, type, viaGroup, action: 'deny', isRevoked: true }
+function asDenial({ name, peer, partition, precedence, type, viaGroup }: StoredSource): StoredSource {
+  return { name, peer, partition, precedence, type, viaGroup, action: 'deny', ignoresAudit: true }
 }
 
 /**

@@ -30,6 +30,12 @@ export function membersOf({ resolver }: Pick<MemberEntries, 'resolver'>, service
   )
 }
 
+/** Returns the service of which `name` is a member, if any. */
+export function serviceOfMember(entries: Pick<MemberEntries, 'resolver'>, name: string): string | undefined {
+  const service = entries.resolver(name)?.redirect?.service
+  return service && membersOf(entries, service).includes(name) ? service : undefined
+}
+
 /** The member names that the metadata of an instance claim. */
 export function memberNamesOf(meta: Readonly<Record<string, string>> | null | undefined): string[] {
   return [memberMeta, podMeta.name].flatMap(key => meta?.[key] || [])

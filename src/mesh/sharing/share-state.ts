@@ -2,7 +2,8 @@
  * Reads the state of a share from its intention source. Servers record an expiry in stored fields and in the source's description, because
  * Consul's API and data before format 10 have only that text. No other file interprets it, and only the exact form that servers write counts.
  */
-import type { IntentionSource } from '../config/intention-entry.ts'
+import type { IntentionSource, ServiceIntentions } from '../config/intention-entry.ts'
+import type { Revocation } from '../revocation/revocation.ts'
 
 /** `audited` is a denial in audit mode, which lets calls through. */
 export type ShareState = 'active' | 'expired' | 'denied' | 'audited' | 'export-only' | 'suspended'
@@ -14,10 +15,16 @@ export type StoredSource = IntentionSource & {
   /** On that denial: when the source expired, in RFC 3339, and whether the operator has denied the caller too. */
   expiredAt?: string | undefined
   isAlsoDenied?: boolean | undefined
-  /** Marks a denial that `unshare` has written. Audit mode does not apply to it. */
+  /** Marks a strict denial (`isStrictDenial`). */
+  ignoresAudit?: boolean | undefined
+  /** Marks a strict denial by which release 0.6.0 enforces a revocation, until the migration has stored that revocation. */
   isRevoked?: boolean | undefined
   /** The sameness group that the source is derived from (group-expansion.ts). Such a source is never stored. */
   viaGroup?: string | undefined
+  /** The revocation that this denial is derived from (authorization/derived-denials.ts). Such a source is never stored. */
+  revocation?: Revocation | undefined
+  /** Set on a copy that keeps a derived denial from closing another caller. The copy keeps the settings of its original's entry. */
+  copiedFrom?: Pick<ServiceIntentions, 'name' | 'jwt' | 'meta'> | undefined
 }
 
 type Described = Pick<StoredSource, 'action' | 'description' | 'expiredAt' | 'isAlsoDenied'>
@@ -65,17 +72,23 @@ export function withDenial(expired: StoredSource): StoredSource {
   return { ...expired, isAlsoDenied: true, description: expired.description!.replace('(', '(denied; ') }
 }
 
-/** Consul's API has no field for a revocation, so its description carries it through a file, to a cluster that no longer stores it. */
+/** Consul's API has no field for a strict denial, so its description carries that through a file. */
 export const revokedDescription = 'revoked by isthmus'
 
-export function isRevocation({ action, isRevoked }: StoredSource): boolean {
-  return action === 'deny' && isRevoked === true
+/** True for a denial that isthmus has made to end access. It also holds in audit mode, and against the sources of sameness groups. */
+export function isStrictDenial({ action, ignoresAudit, isRevoked }: StoredSource): boolean {
+  return action === 'deny' && Boolean(ignoresAudit ?? isRevoked)
+}
+
+/** True for a source that only the revocations have added to an entry. */
+export function isDerived({ revocation, copiedFrom }: StoredSource): boolean {
+  return revocation !== undefined || copiedFrom !== undefined
 }
 
 /** Restores the fields that the API does not show, if `source` is a copy of `stored` that a client has written back. */
 export function withStoredTerms(source: IntentionSource, stored: StoredSource | undefined): StoredSource {
-  const isCopy = source.description === revokedDescription || (stored !== undefined && isRevocation(stored))
-  if (isCopy && source.action === 'deny') return { ...source, isRevoked: true }
+  const isCopy = source.description === revokedDescription || (stored !== undefined && isStrictDenial(stored))
+  if (isCopy && source.action === 'deny') return { ...source, ...(stored?.isRevoked ? { isRevoked: true } : { ignoresAudit: true }) }
   if (!stored?.beforeExpiry || source.action !== 'deny' || source.description !== stored.description) return source
   const { beforeExpiry, expiredAt, isAlsoDenied } = stored
   return { ...source, beforeExpiry, ...(expiredAt && { expiredAt }), ...(isAlsoDenied && { isAlsoDenied }) }

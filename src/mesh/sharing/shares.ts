@@ -15,6 +15,8 @@ import type { ServiceResolver } from '../config/routing-entry.ts'
 import { membersOf, type MemberEntries } from './share-members.ts'
 import { DiscoveryChain } from '../routing/discovery-chain.ts'
 import { type StoredSource, expiredDescription, expiryOf, hadAllowedAll, hasExpired, revokedDescription, wasDenied } from './share-state.ts'
+import type { Revocation } from '../revocation/revocation.ts'
+import type { Revocations } from '../revocation/revocations.ts'
 import { termsLine } from './terms-line.ts'
 import type { SamenessGroup } from '../config/sameness-group.ts'
 import { expanded, type GroupContext } from './group-expansion.ts'
@@ -26,6 +28,8 @@ export interface ShareEntries extends MemberEntries {
   samenessGroup?: ((name: string) => SamenessGroup | undefined) | undefined
   /** Returns the discovery chain of a name that has routes. */
   chain?: ((name: string) => DiscoveryChain | undefined) | undefined
+  /** They are not applied to `exports` and `intentions`. */
+  revocations?: Revocations | undefined
 }
 
 /** A calling service of a peer. `name` may be `*`. */
@@ -75,8 +79,8 @@ export function isCaller(source: IntentionSource, { name, peer }: PeerCaller): b
   return source.peer === peer && isSameName(source.name, name)
 }
 
-export function revocationOf(caller: Pick<IntentionSource, 'name' | 'peer' | 'partition'>): StoredSource {
-  return { ...IntentionSource.parse({ ...caller, action: 'deny', description: revokedDescription }), isRevoked: true }
+export function strictDenial(caller: Pick<IntentionSource, 'name' | 'peer' | 'partition'>): StoredSource {
+  return { ...IntentionSource.parse({ ...caller, action: 'deny', description: revokedDescription }), ignoresAudit: true }
 }
 
 export function exportItem(service: string, peer: string) {
@@ -159,14 +163,20 @@ export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource,
   return advise(`${reason}, so add --path, --method and --rate to this command, or it allows all requests`, [...command, '--replace'])
 }
 
-/**
- * How to share a revoked call again. A revocation discards the terms, so the command has placeholders for them: without these, it would allow
- * all requests for ever.
- */
-export function reshareAdvice(service: string, { name, peer }: PeerCaller, isHttp: boolean): AdviceText {
-  const requests = isHttp ? ['--path', 'PATH', '--method', 'METHOD'] : []
-  const share = isthmus`share ${service} --with ${name}@${peer} ${requests} --for DURATION`
-  return advised`"${isthmus`audit service-intentions ${service}`}" shows the former terms; to share it again, state each that is to apply: ${share}`
+/** How to share a revoked call again, on its former terms. */
+export function reshareAdvice(
+  service: string,
+  { name, peer }: PeerCaller,
+  { former }: Revocation,
+  { isHttp, flags }: { isHttp: boolean; flags: string[] },
+): AdviceText {
+  const share = (...terms: string[]) => isthmus`share ${service} --with ${name}@${peer} ${[...flags, ...terms]}`
+  if (former === 'unknown') {
+    const stated = share(...(isHttp ? ['--path', 'PATH', '--method', 'METHOD'] : ['--replace']), '--for', 'DURATION')
+    return advised`"${isthmus`audit service-intentions ${service}`}" shows the former terms; to share it again, state each that is to apply: ${stated}`
+  }
+  const hasPassed = Date.parse(former?.expiresAt ?? '') <= Date.now()
+  return advised`to share it again${former ? ' on its former terms' : ''}: ${hasPassed ? share('--for', '30d') : share()}`
 }
 
 /** Returns the time until the source's expiry, as a value for `--for`. */

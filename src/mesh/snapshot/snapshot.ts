@@ -29,6 +29,14 @@ export { names } from './resource-names.ts'
 
 const address = z.object({ address: z.string(), port: z.number().int() })
 
+const Calls = z.object({ service: z.string(), peer: z.string(), caller: z.string() })
+const Consent = ImportedServices.pick({ name: true, services: true, allPeers: true, exceptions: true }).extend({
+  revocations: z
+    .array(Calls.extend({ except: z.array(Calls).optional() }))
+    .readonly()
+    .optional(),
+})
+
 /** The proxy's identity and how it serves its app. Gateways have no app and no intentions. */
 export const Self = z.object({
   proxyId: z.string(),
@@ -152,7 +160,7 @@ export const Self = z.object({
    * The `imported-services` entries, reduced to what this service may call (mesh/authorization/imports.ts). The proxy needs them to close
    * connections that are still draining to a target which is no longer in its plan.
    */
-  imports: z.array(ImportedServices.pick({ name: true, services: true, allPeers: true, exceptions: true })).optional(),
+  imports: z.array(Consent).optional(),
   maxInboundConnections: z.number().int().default(0),
   rateLimits: RateLimits.optional(),
   /** Limits for each peer. A sidecar gets only the limits of its `inboundPeers`. */

@@ -1,4 +1,4 @@
-/** Config entries in memory, by kind and name, and copies of such a set with entries written or deleted. Sameness groups are expanded. */
+/** Config entries in memory, by kind and name, and copies of such a set with entries written or deleted. Sameness groups are expanded, and revocations applied. */
 import { keepRestrictions } from './restrictions.ts'
 import { parseConfigEntry, type ConfigEntry, type ConfigEntryKind, type EntryOf } from '../config/config-entry.ts'
 import { checkConfigEntry, configEntryName, normaliseConfigEntry } from './config-entry-check.ts'
@@ -6,7 +6,11 @@ import type { ChainEntries } from '../routing/discovery-chain-compiler.ts'
 import { nameKey } from '../names/service-name.ts'
 import { partitionOfEntry } from '../config/entry-partition.ts'
 import { defaultPartition, otherPartition, partitionOf } from '../names/partition-name.ts'
-import { expanded, type GroupContext } from '../sharing/group-expansion.ts'
+import { expanded } from '../sharing/group-expansion.ts'
+import { withRevokedImports } from '../authorization/imports.ts'
+import type { ImportedServices } from '../config/imported-services.ts'
+import { enforcedEntries } from '../authorization/enforced-entries.ts'
+import { Revocations } from '../revocation/revocations.ts'
 
 export interface EntryName {
   kind: ConfigEntryKind
@@ -24,27 +28,46 @@ export function entryKey({ kind, name }: EntryName): string {
 
 export class EntrySet implements ChainEntries {
   readonly partition: string
+  readonly revocations: Revocations
+  readonly get: <K extends ConfigEntryKind>(kind: K, name: string) => EntryOf<K> | undefined
+  /** The entries without derived denials. */
   readonly #entries: Map<string, ConfigEntry>
   readonly #byKind = new Map<ConfigEntryKind, ConfigEntry[]>()
+  #imports: readonly ImportedServices[] | undefined
 
   /** `partition` defaults to the name of the exported-services entry among `entries`, or else to `default`. */
-  constructor(entries: Iterable<ConfigEntry>, partition?: string) {
+  constructor(entries: Iterable<ConfigEntry>, partition?: string, revocations = Revocations.none) {
     this.#entries = new Map(Array.from(entries, entry => [keyOf(entry.kind, configEntryName(entry)), entry]))
-    this.partition = partition ?? [...this.#entries.values()].find(each => each.kind === 'exported-services')?.name ?? defaultPartition
-    const context: GroupContext = { partition: this.partition, get: (kind, name) => this.get(kind, name) }
-    for (const [key, entry] of this.#entries) this.#entries.set(key, expanded(entry, context))
+    this.partition = partition ?? this.#ofKind('exported-services').map(configEntryName)[0] ?? defaultPartition
+    this.revocations = revocations
+    const written = {
+      partition: this.partition,
+      get: <K extends ConfigEntryKind>(kind: K, name: string) => this.#entries.get(keyOf(kind, name)) as EntryOf<K> | undefined,
+      names: (kind: ConfigEntryKind) => this.#ofKind(kind).map(configEntryName),
+    }
+    for (const [key, entry] of this.#entries) this.#entries.set(key, expanded(entry, written))
+    this.get = enforcedEntries(written, revocations)
   }
 
   get exports(): EntryOf<'exported-services'> | undefined {
     return this.all('exported-services')[0]
   }
 
+  /** The imported-services entries with the revoked imports, for `mayImport`. */
+  get imports(): readonly ImportedServices[] {
+    return (this.#imports ??= withRevokedImports(this.all('imported-services'), this.revocations.imports))
+  }
+
   entries(): Iterable<ConfigEntry> {
-    return this.#entries.values()
+    return Array.from(this.#entries.values(), each => this.#enforced(each))
   }
 
   inPartition(partition: string | undefined): EntrySet {
-    return partition === undefined ? this : new EntrySet(this.#entries.values(), partition)
+    return partition === undefined ? this : new EntrySet(this.#entries.values(), partition, this.revocations)
+  }
+
+  withRevocations(revocations: Revocations): EntrySet {
+    return revocations === this.revocations ? this : new EntrySet(this.#entries.values(), this.partition, revocations)
   }
 
   /**
@@ -59,20 +82,24 @@ export class EntrySet implements ChainEntries {
       const stored = kept.get(keyOf(entry.kind, configEntryName(entry)))
       return { ...keepRestrictions(stored, entry), createIndex: stored?.createIndex ?? youngest + 1 + i }
     })
-    return new EntrySet([...kept.values(), ...written], this.partition)
-  }
-
-  get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
-    return this.#entries.get(keyOf(kind, name)) as EntryOf<K> | undefined
+    return new EntrySet([...kept.values(), ...written], this.partition, this.revocations)
   }
 
   all<K extends ConfigEntryKind>(kind: K): readonly EntryOf<K>[] {
     if (!this.#byKind.has(kind))
       this.#byKind.set(
         kind,
-        [...this.#entries.values()].filter(entry => entry.kind === kind),
+        this.#ofKind(kind).map(each => this.#enforced(each)),
       )
     return this.#byKind.get(kind) as EntryOf<K>[]
+  }
+
+  #ofKind(kind: ConfigEntryKind): ConfigEntry[] {
+    return [...this.#entries.values()].filter(entry => entry.kind === kind)
+  }
+
+  #enforced(entry: ConfigEntry): ConfigEntry {
+    return this.revocations.all.length === 0 ? entry : this.get(entry.kind, configEntryName(entry))!
   }
 
   router = (service: string) => this.get('service-router', service)

@@ -52,8 +52,11 @@ function asWritten(before: Entry | null, entry: Entry): object {
 const pathOf = ({ Kind, Name }: Entry) =>
   fillPath('/v1/config/*', `${Kind}${/^\.\.?$/.test(Name) ? '%2F' : '/'}${encodeURIComponent(Name)}`)
 
-/** Set `Lifts` if a command's operation will store the changes, because that also opens revoked calls. */
-export async function preview(changes: Change[], options: { Lifts?: boolean } = {}): Promise<Previewed> {
+/** Set `Lifts` if the operation `import` will store the changes, because that also lifts the revocations of those calls. */
+export async function preview(
+  changes: Change[],
+  options: { Lifts?: Record<'Service' | 'Peer' | 'Caller', string>[] } = {},
+): Promise<Previewed> {
   // Reject a new name with unprintable characters. The agent refuses them in a URL path, so the entry could not be deleted later.
   const unprintable = changes.find(({ before, after }) => !before && /[^\p{L}\p{M}\p{N}\p{P}\p{S} ]/u.test(after?.Name ?? ''))
   if (unprintable) throw new Error(`The name of ${titleOf(unprintable)} has an invisible character. Type it again.`)

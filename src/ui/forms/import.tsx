@@ -20,14 +20,14 @@ async function previewImport(method: 'PUT' | 'DELETE', { Service, Peer, Caller }
   const body = { Services: [target], Callers: [Caller], ...(host && { Hosts: [host] }) }
   const { planned, save } = await dryRun(fields => api(method, '/v1/isthmus/imports', { ...body, ...fields }))
   const entries = planned.Entries as Entry[]
-  if (entries.length === 0) throw new Error(`${target} is already ${method === 'PUT' ? 'imported' : 'withdrawn'} for ${Caller}.`)
+  if (planned.Diff.length === 0) throw new Error(`${target} is already ${method === 'PUT' ? 'imported' : 'withdrawn'} for ${Caller}.`)
   const changes = await Promise.all(entries.map(async after => ({ before: await readEntry(after.Kind, after.Name), after })))
   const commit = async () => {
     const { StillAllowed } = await save()
     if (StillAllowed?.length) finish(`Saved, but a wider import still lets ${Caller} call ${target}`)
     else finish(`${method === 'PUT' ? 'Imported' : 'Unimported'} ${target}`)
   }
-  const previewed = await preview(changes, { Lifts: true })
+  const previewed = await preview(changes, { Lifts: method === 'PUT' ? [{ Service, Peer, Caller }] : [] })
   if (method === 'PUT') previewed.answer.Notes.unshift(...(await unsharedNotes(Service, Peer, Caller)))
   return { ...previewed, commit, verb: method === 'PUT' ? 'Import' : 'Unimport' }
 }

@@ -1,7 +1,7 @@
 /** The requests and responses of the routes for config entries and discovery chains. */
+import type { RevocationRow } from '../sharing/revocations.ts'
 import * as z from 'zod'
 import type { ConfigEntryKind, configEntryKinds } from '../../mesh/config/config-entry.ts'
-import type { History } from '../../mesh/apply/history.ts'
 import type { Wire } from '../../lib/wire-form.ts'
 import type { ChainAnswer } from '../../mesh/routing/discovery-chain.ts'
 import type { AccessReport } from '../sharing/access-report.ts'
@@ -11,8 +11,11 @@ import type { RecordJson, EmptyJson } from './json.ts'
 export const WhatIfRequest = z.object({
   write: z.array(z.record(z.string(), z.unknown())).default([]),
   delete: z.array(z.object({ kind: z.string(), name: z.string() })).default([]),
-  /** Previews the entries of `share` or `import`, which revocations do not restrict. */
-  lifts: z.boolean().optional(),
+  /** The imports whose revocations `import` will lift, if it is to store these entries. */
+  lifts: z
+    .array(z.object({ service: z.string(), peer: z.string(), caller: z.string() }))
+    .max(50)
+    .default([]),
 })
 
 export const writeAllLimits = { entries: 10_000, bytes: 16 * 1024 * 1024 } as const
@@ -68,7 +71,7 @@ export interface ConfigApi {
   'GET /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
   'POST /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
   'PUT /v1/isthmus/config': { request: typeof WriteAllRequest; response: WriteAllResult }
-  'GET /v1/internal/isthmus/revocations': { response: History[] }
+  'GET /v1/isthmus/revocations': { response: RevocationRow[] }
   'POST /v1/isthmus/whatif': { request: typeof WhatIfRequest; response: WhatIfAnswer }
 }
 

@@ -18,9 +18,10 @@ export interface ImportRow {
    * - `listed`: an import names this service and caller.
    * - `wildcard`: a wider import allows the call.
    * - `open`: no entry applies to the peer.
-   * - `refused`: an entry applies, and does not list the caller, or has an exception for it.
+   * - `refused`: an entry applies, and does not list the caller, or has an exception for it, or the import was revoked.
    */
   Consent: 'listed' | 'wildcard' | 'open' | 'refused'
+  IsRevoked?: boolean
   /** Whether an import from all peers allows the call. */
   IsFromAllPeers?: boolean
   /** Only for the peer `*`: the peers at which an exception refuses the call. */

@@ -28,10 +28,10 @@ export type Previewed = z.infer<typeof Previewed>
 /** The body of a DELETE. Empty `services` means all services. Empty `callers` and `peers` means every peer. */
 export const UnshareRequest = z.object({
   services: names,
-  /** Callers as `SERVICE@PEER`, such as `web@east` or `*@east`. */
+  /** Callers as `SERVICE@PEER`, such as `web@east` or `*@east`. A DELETE also accepts `PARTITION/SERVICE` for a caller of this cluster. */
   callers: names,
   peers: names,
-  /** Lifts the revocations of these callers instead. A caller of this cluster is then written `PARTITION/SERVICE`. */
+  /** Lifts the revocations of these callers instead. */
   lift: z.boolean().optional(),
   /** Not for `lift`. */
   previewed: Previewed.optional(),
@@ -96,6 +96,8 @@ export interface ShareRow {
   Targets?: string[] | undefined
   /** True if the service is exported only to a sameness group, and does not run in this cluster. Other members may run it. */
   RunsElsewhere?: boolean | undefined
+  /** True if a revocation closes the calls, although the config entries allow them. The state is then `denied`. */
+  IsRevoked?: boolean | undefined
   /** True for an exported share whose routes let no call through. */
   IsBlocked?: boolean | undefined
   /** True if a proxy lets calls through that `Access` excludes. The first note names it. */

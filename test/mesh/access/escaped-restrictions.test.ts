@@ -2,7 +2,8 @@
 import t from 'tap'
 import { escapesAt } from '../../../src/mesh/access/escaped-restrictions.ts'
 import { PartnerAccess, routedEntries } from '../../../src/mesh/access/partner-access.ts'
-import type { Mark } from '../../../src/mesh/access/revocations.ts'
+import type { Revocation } from '../../../src/mesh/revocation/revocation.ts'
+import { Revocations } from '../../../src/mesh/revocation/revocations.ts'
 import { configEntryKinds } from '../../../src/mesh/config/config-entry.ts'
 import { EntrySet } from '../../../src/mesh/validation/entry-set.ts'
 
@@ -22,9 +23,9 @@ function accessWith(entries: object[]): PartnerAccess {
   return new PartnerAccess(routedEntries(set.get.bind(set), { partition: 'default', datacenter: 'dc1' }))
 }
 
-function escapes(entries: object[], { deleted = router, marks = [] as Mark[], isExported = true } = {}): string[] {
+function escapes(entries: object[], { deleted = router, revoked = [] as Revocation[], isExported = true } = {}): string[] {
   const versions = { formerChain: accessWith([...entries, deleted]).entries.chain!, after: accessWith(entries) }
-  const found = escapesAt('api', { ...versions, revocations: Map.groupBy(marks, each => each.peer), isExported: () => isExported })
+  const found = escapesAt('api', { ...versions, revocations: new Revocations(revoked), isExported: () => isExported })
   return [...new Set(found.map(each => `${each.restriction} at ${each.target}`))]
 }
 
@@ -51,13 +52,13 @@ t.test('calls that fail only for lack of an intention escape nothing', async t =
 })
 
 t.test('a revocation without a denial is escaped, also by a caller that only a wildcard admits', async t => {
-  const marks: Mark[] = [{ kind: 'share', service: 'orders', peer: 'east', caller: 'web', isRevoked: true }]
-  t.strictSame(escapes([intentions('api', [web({ name: '*' })])], { marks }), ['a revocation at orders'])
+  const revoked: Revocation[] = [{ kind: 'share', service: 'orders', peer: 'east', caller: 'web' }]
+  t.strictSame(escapes([intentions('api', [web({ name: '*' })])], { revoked }), ['a revocation at orders'])
 })
 
 t.test('a revocation is escaped although the entries allow the call', async t => {
-  const marks: Mark[] = [{ kind: 'share', service: 'orders', peer: 'east', caller: 'web', isRevoked: true }]
-  t.strictSame(escapes([open, intentions('orders', [web()])], { marks }), ['a revocation at orders'])
+  const revoked: Revocation[] = [{ kind: 'share', service: 'orders', peer: 'east', caller: 'web' }]
+  t.strictSame(escapes([open, intentions('orders', [web()])], { revoked }), ['a revocation at orders'])
 })
 
 t.test('a limit of paths is escaped only if it refuses a request of the route', async t => {

@@ -6,7 +6,7 @@ import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/valida
 import { ServiceIntentions } from '../../../src/mesh/config/intention-entry.ts'
 import { SamenessGroup } from '../../../src/mesh/config/sameness-group.ts'
 import { asWritten } from '../../../src/mesh/sharing/group-expansion.ts'
-import { revocationOf, type ShareEntries, withIntentions } from '../../../src/mesh/sharing/shares.ts'
+import { strictDenial, type ShareEntries, withIntentions } from '../../../src/mesh/sharing/shares.ts'
 import { EffectiveAccess } from '../../../src/mesh/authorization/effective-access.ts'
 import { compileSources } from '../../../src/mesh/authorization/intention-sources.ts'
 import { consumersIn } from '../../../src/mesh/routing/exported.ts'
@@ -31,6 +31,12 @@ function isAllowed(entries: ShareEntries, { service, peer, name }: (typeof calls
   return principal !== undefined && authorizer.authorize(principal, undefined).allow
 }
 
+/** Returns what a file stores when it withdraws the caller. */
+function withdrawn(entries: ShareEntries, service: string, caller: { name: string; peer: string }) {
+  const { exports, withDenials } = unshare(entries, new Map([[service, [caller]]]))
+  return [...(exports ? [exports] : []), ...withDenials.values()]
+}
+
 t.test('each step takes effect for its caller, and changes nothing for others', async t => {
   const step = fc.record({
     isShare: fc.boolean(),
@@ -52,7 +58,7 @@ t.test('each step takes effect for its caller, and changes nothing for others', 
     return steps.every(({ isShare, service, ...caller }) => {
       if (isShare && caller.name === '') return true
       const before = calls.map(each => isAllowed(entries, each))
-      for (const entry of isShare ? share(entries, [service], [caller], {}) : unshare(entries, new Map([[service, [caller]]]))) {
+      for (const entry of isShare ? share(entries, [service], [caller], {}) : withdrawn(entries, service, caller)) {
         if (entry.kind === 'exported-services') entries.exports = entry
         else if (entry.kind !== 'service-intentions') return false
         else if (entry.sources.length > 0 && checkConfigEntry(entry) !== undefined) return false
@@ -73,7 +79,7 @@ for (const name of ['web', '*'])
   t.test(`a quota for all callers keeps a revoked caller closed, if a sameness group allows ${name}`, async t => {
     const intentions = (fields: object) => ServiceIntentions.parse({ kind: 'service-intentions', ...fields })
     const forAll = intentions({ name: '*', sources: [{ name: '*', peer: 'east', action: 'allow' }] })
-    forAll.sources.push(revocationOf({ name: 'web', peer: 'east' }))
+    forAll.sources.push(strictDenial({ name: 'web', peer: 'east' }))
     const entriesWith = (api: ServiceIntentions) =>
       withIntentions(
         {

@@ -2,6 +2,8 @@
 import assert from 'node:assert/strict'
 import t from 'tap'
 import { revocationsForRemoval } from '../../../src/mesh/access/group-removal.ts'
+import { entriesIn } from '../../../src/mesh/access/entry-changes.ts'
+import { Revocations } from '../../../src/mesh/revocation/revocations.ts'
 import { PartnerAccess, routedEntries } from '../../../src/mesh/access/partner-access.ts'
 import { EffectiveAccess } from '../../../src/mesh/authorization/effective-access.ts'
 import { configEntryKinds, type ConfigEntry } from '../../../src/mesh/config/config-entry.ts'
@@ -67,8 +69,8 @@ function randomIntentions(name: string): any {
   return made
 }
 
-const accessOf = (entries: ConfigEntry[]) => {
-  const set = new EntrySet([http, ...entries])
+const accessOf = (entries: ConfigEntry[], revocations?: Revocations) => {
+  const set = new EntrySet([http, ...entries], undefined, revocations)
   return routedEntries(set.get.bind(set), { partition: 'default', datacenter: 'dc1' })
 }
 const allows = (access: EffectiveAccess, call: Call) => access.of(call, call.service).authorize(requestFacts('GET', call.path, [])).allow
@@ -122,13 +124,16 @@ t.test(`removing a member allows no call that was refused (seed ${runSeed})`, as
     const next = { ...group, includeLocal: group.includeLocal && random() < 0.5, members: some(group.members, 0.4) }
     const removed = membersOf(group).filter(member => !membersOf(next).some(each => isOrigin(each, member)))
     const before = accessOf([group, other, ...intentions, ...routes])
-    const view: any = { ...before, partition: 'default', samenessGroup: (name: string) => (name === 'one' ? group : other) }
-    const changed = revocationsForRemoval(view, next, intentions)
+    const changed = revocationsForRemoval(
+      entriesIn(new EntrySet([group, other, ...intentions, ...routes, http]), 'dc1'),
+      next,
+      Revocations.none,
+    )
     revoked += changed.length
     const defaultAction = pick('allow', 'deny' as const)
     const [former, unguarded, present] = [
       before,
-      ...[[], changed].map(more => accessOf([next, other, ...intentions, ...more, ...routes])),
+      ...[[], changed].map(more => accessOf([next, other, ...intentions, ...routes], new Revocations(more))),
     ].map(entries => {
       const access = new PartnerAccess(entries, { defaultAction })
       return calls.map(call =>
@@ -143,7 +148,7 @@ t.test(`removing a member allows no call that was refused (seed ${runSeed})`, as
       if (isWrong) return void t.fail(`round ${round}: ${JSON.stringify([call, group, next, other, intentions, routes, changed])}`)
     }
   }
-  t.ok(revoked > rounds / 10, `${revoked} entries got revocations`)
+  t.ok(revoked > rounds / 10, `${revoked} revocations were stored`)
   t.ok(prevented > rounds / 10, `without them, ${prevented} calls would have opened`)
 })
 

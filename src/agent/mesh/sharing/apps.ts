@@ -14,7 +14,8 @@ import { consumersIn } from '../../../mesh/routing/exported.ts'
 import type { PeerCaller, ShareEntries, ShareEntry, ShareTerms } from '../../../mesh/sharing/shares.ts'
 import type { AppRow } from '../../../wire/sharing/apps.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
-import type { ConfigEntries, ShareChange, ShareReview } from '../../state/catalog/entries/config-entries.ts'
+import type { ConfigEntries } from '../../state/catalog/entries/config-entries.ts'
+import type { ChangeOptions, Computed, Edit } from '../../state/catalog/entries/item-writer.ts'
 import { managedSidecars, putPending } from '../../state/catalog/pending-changes.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { SharingView } from './sharing-view.ts'
@@ -26,7 +27,7 @@ export interface AppShare {
   callers: readonly PeerCaller[]
   terms: ShareTerms
   isDryRun: boolean | undefined
-  reviewChanges?: ShareReview
+  reviewChanges?: ChangeOptions['review']
 }
 
 export function nameTaken(name: string): MeshError {
@@ -55,16 +56,16 @@ export function otherHosts(node: string, service: string, tables: Tables): strin
   )
 }
 
-/** Stores an app's address and its share in one transaction. `review` may throw to refuse the new entries. */
+/** Stores an app's address and its share in one transaction. `review` may throw to refuse the new entries, and adds the lifts. */
 export function commitAppShare(
   { node, service, app, callers, terms, isDryRun, reviewChanges }: AppShare,
   { tables, configEntries }: { tables: Tables; configEntries: ConfigEntries },
-  review: (next: ShareEntry[], entries: ShareEntries) => void,
-): Promise<ShareChange[]> {
+  review: (next: ShareEntry[], entries: ShareEntries) => Computed<ShareEntry>,
+): Promise<Edit> {
   const compute = (entries: ShareEntries) => {
     const hasOtherInstances = tables.connectInstances(service).value.some(each => !isSameName(each.node.node, node))
     const next = shareApp(entries, { service, app, before: presentApp(node, service, tables), hasOtherInstances }, callers, terms)
-    review(next, entries)
+    const computed = review(next, entries)
     demandManagedName(service, tables)
     const [other] = otherHosts(node, service, tables)
     if (other && next[0].protocol !== entries.protocol(service))
@@ -72,14 +73,14 @@ export function commitAppShare(
         'conflict',
         `${service} also runs on ${other}, and all its instances speak ${entries.protocol(service)}. Choose another name, or remove that app first.`,
       )
-    return next
+    return computed
   }
   const alongside = () => {
     if (!isDryRun && !isManaged(tables.serviceOf(node, sidecarId(service))))
       throw new MeshError('conflict', `${service} was deregistered meanwhile, so nothing was changed. Repeat the command.`)
     return putPending(node, { service, app }, tables)
   }
-  return configEntries.changeShares(compute, isDryRun, { alongside, review: reviewChanges }).catch(withProtocolAdvice)
+  return configEntries.items.changeShares(compute, { isDryRun, alongside, review: reviewChanges }).catch(withProtocolAdvice)
 }
 
 /** The validation of config entries uses Consul's wording, which names no flag. */

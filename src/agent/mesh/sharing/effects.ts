@@ -39,7 +39,7 @@ type Change = { kind: ConfigEntryKind; name: string; versions: [before: ConfigEn
 
 /**
  * Returns the part of an entry that a partner's access may depend on. A kind that is not listed counts as a whole. A sameness group
- * counts by the entries that name it (group-changes.ts).
+ * counts by the entries that name it (enforced-changes.ts).
  */
 function decidingPart(entry: ConfigEntry | undefined): unknown {
   if (entry === undefined || [...edgeEntryKinds, 'imported-services', 'sameness-group'].includes(entry.kind)) return undefined
@@ -113,14 +113,13 @@ export function effectsOfChanges(
 
 /** Compares all access, including that of local callers and other partitions. `only` limits the comparison to these names. */
 export function effectsOfRestore(
-  entries: [before: readonly ConfigEntry[], after: readonly ConfigEntry[]],
+  sets: [before: EntrySet, after: EntrySet],
   defaultActions: ('allow' | 'deny')[],
   source: SharingSource,
   only?: readonly string[],
 ): Promise<Effects> {
-  const sets = entries.map(each => new EntrySet(each, source.tables.partitionName))
-  const all = entries.flat()
-  const names = distinct(['*', ...namesIn(all)])
+  const all = sets.flatMap(each => [...each.entries()])
+  const names = distinct(['*', ...namesIn(all), ...sets.flatMap(each => each.revocations.services)])
   const origins = new Map([...all.flatMap(originsIn), {}].map(each => [originKey(each), each]))
   function* scope(): Generator<[Origin, string[]]> {
     // Peers come first, in case the comparison reaches its limit.
@@ -130,7 +129,7 @@ export function effectsOfRestore(
     }
   }
   const links = all.flatMap(each => (each.kind === 'terminating-gateway' ? each.name : []))
-  return compare(sets.map(each => each.get.bind(each)) as [Get, Get], scope(), source, { links, defaultActions })
+  return compare(sets.map(each => each.get) as [Get, Get], scope(), source, { links, defaultActions })
 }
 
 /** The inputs of an access comparison, other than config entries, that differ before and after a change. */

@@ -7,7 +7,9 @@ import {
   importedHosts,
   importedOrigins,
   importListsOf,
+  importRevocation,
   importsOfCall,
+  revokedImportsIn,
   mayImport,
 } from '../../../mesh/authorization/imports.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
@@ -28,6 +30,7 @@ export function importRows(tables: Tables): ImportRow[] {
 
 export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
   const entries = storedImportsOf(peer, tables)
+  const written = entries.filter(each => each.name !== '')
   const peering = tables.peering(peer).value
   const terms = peering && !hasEnded(peering) ? peering.terms : undefined
   const entry = importEntryOf(entries, peer)
@@ -35,8 +38,11 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
   const ownItems = lists.flatMap(list => (list.entry === peer ? list.items : []))
   const items = [
     ...lists.flatMap(list => list.items),
-    // A caller with an exception of its own needs a row, because the row for `*` would cover it.
+    // A caller with an exception or a revocation of its own needs a row, because the row for `*` would cover it.
     ...exceptionsOf(entries, peer).filter(each => !each.callers.includes('*')),
+    ...revokedImportsIn(entries).flatMap(({ service: name, caller }) =>
+      caller !== '*' && mayImport(written, caller, name, peer) ? { name, callers: [caller] } : [],
+    ),
   ]
   const hosts = importedHosts(entries)
   const withInstances = tables.importedServices(peer).value.map(({ service }) => nameKey(withoutSuffix(service)))
@@ -53,6 +59,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
     const isKnown = peer !== '*' && (terms ? !terms.isPartial : tables.trustBundle(peer).value !== undefined && !exported.has(service))
     const origins = importedOrigins(entries, service, peer)
     const consentOf = (caller: string): ImportRow['Consent'] => {
+      if (importRevocation(entries, caller, service, peer)) return 'refused'
       if (!entry) return 'open'
       if (ownCallers.has(caller)) return 'listed'
       return mayImport(entries, caller, service, peer) ? 'wildcard' : 'refused'
@@ -62,6 +69,7 @@ export function importRowsOf(peer: string, tables: Tables): ImportRow[] {
       Peer: peer,
       Caller: caller,
       Consent: consentOf(caller),
+      ...(importRevocation(entries, caller, service, peer) && { IsRevoked: true }),
       ...allPeersOfRow(entries, caller, service, peer),
       Hosts: hostsOfService(hosts, { service, peer }),
       ...(origins.length > 0 && { AllowedOrigins: origins }),
@@ -77,7 +85,7 @@ function allPeersOfRow(
   service: string,
   peer: string,
 ): Pick<ImportRow, 'IsFromAllPeers' | 'ExceptedPeers'> {
-  const exceptions = (peer === '*' && entries[0]?.exceptions?.filter(each => coversCall(each, caller, service))) || []
+  const exceptions = (peer === '*' && importEntryOf(entries, '*')?.exceptions?.filter(each => coversCall(each, caller, service))) || []
   return {
     ...(importsOfCall(entries, caller, service, peer).allowing.some(list => list.isForAllPeers) && { IsFromAllPeers: true }),
     ...(exceptions.length > 0 && { ExceptedPeers: [...new Set(exceptions.map(each => each.peer))] }),

@@ -3,7 +3,9 @@ import { type ImportedServices, normaliseImports } from '../../../mesh/config/im
 import type { Difference } from '../../../mesh/sharing/differences.ts'
 import { type StoredImports, importDiff } from '../../../mesh/sharing/import-items.ts'
 import type { ConfigEntries } from '../../state/catalog/entries/config-entries.ts'
-import type { Intent } from '../../state/catalog/entries/revocation-rule.ts'
+import type { ChangeView } from '../../state/catalog/entries/change-view.ts'
+import type { Revision } from '../../state/catalog/entries/item-writer.ts'
+import { withRevocations } from './share-diff.ts'
 import type { Alongside } from '../../state/catalog/pending-changes.ts'
 
 export interface ImportOutcome {
@@ -15,7 +17,8 @@ export interface ImportOutcome {
 interface StoreOptions {
   review?: ((differences: Difference[]) => void) | undefined
   alongside?: () => Alongside
-  intent?: Intent
+  /** Returns what the `edited` entries do to the revocations. */
+  revise: (edited: readonly ImportedServices[], view: ChangeView) => Revision
 }
 
 export class ImportWriter {
@@ -37,20 +40,23 @@ export class ImportWriter {
    * Stores the entries that `edit` changes, in one transaction. `edit` is called again after a concurrent change, and also sees the earlier
    * edits of a dry run. `review` may throw to refuse the differences.
    */
-  async store(edit: (stored: StoredImports) => ImportedServices[], { review, alongside, intent }: StoreOptions = {}): Promise<void> {
+  async store(edit: (stored: StoredImports) => ImportedServices[], { review, alongside, revise }: StoreOptions): Promise<void> {
     let attempt: ImportOutcome = { differences: [], entries: [] }
-    const changedEntries = (stored: StoredImports) => {
-      const present = (name: string) => (this.#isDryRun && this.#entries.get(name)) || stored(name)
+    const compute = (view: ChangeView) => {
+      const present = (name: string) => (this.#isDryRun && this.#entries.get(name)) || view.entry('imported-services', name)
       const edits = edit(present)
         .map(normaliseImports)
         .map(entry => ({ entry, differences: importDiff(present(entry.name), entry) }))
         .filter(each => each.differences.length > 0)
       attempt = { differences: edits.flatMap(each => each.differences), entries: edits.map(each => each.entry) }
-      review?.(attempt.differences)
-      return attempt.entries
+      return { ...revise(attempt.entries, view), entries: attempt.entries }
     }
-    await this.#configEntries.changeImports(changedEntries, { isDryRun: this.#isDryRun, alongside, intent })
-    this.#differences.push(...attempt.differences)
+    const { revocations } = await this.#configEntries.items.changeImports(compute, {
+      isDryRun: this.#isDryRun,
+      alongside,
+      review: review && (each => review(withRevocations(attempt.differences, each.revocations))),
+    })
+    this.#differences.push(...withRevocations(attempt.differences, revocations))
     for (const entry of attempt.entries) this.#entries.set(entry.name, entry)
   }
 }

@@ -1,4 +1,11 @@
 /** The operation `import`: lets local services call a peer's, gives them host names and origins, or ends exceptions. */
+import { nameKey } from '../../../mesh/names/service-name.ts'
+import { type Call, commonCalls, covers } from '../../../mesh/revocation/revocation.ts'
+import { staysClosedNotes } from '../../../mesh/access/revocation-text.ts'
+import type { Revocations } from '../../../mesh/revocation/revocations.ts'
+import { currentActor } from '../../lib/actor.ts'
+import type { ChangeView } from '../../state/catalog/entries/change-view.ts'
+import { refuseRevokedForFile } from './listed-by-files.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { type AdviceText, advised, commandsIn, isthmus, plainText, withCommands } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
@@ -82,8 +89,35 @@ export async function importServices(
   if (conflict !== undefined) throw refusal(conflict)
 
   const writer = new ImportWriter(configEntries, request.isDryRun)
-  for (const target of targets) await writer.store(stored => edit(stored, target), { review })
-  return { ...writer.outcome, notes: wildcardNotes(after, request) }
+  const named = (target: ImportTarget, revocations: Revocations) =>
+    endsExceptions ? exceptedCalls(target, revocations) : namedCalls(target, callers)
+  for (const target of targets) {
+    const revise = (_: unknown, { revocations }: ChangeView) => {
+      refuseRevokedForFile(named(target, revocations), revocations)
+      return { lifts: named(target, revocations) }
+    }
+    await writer.store(stored => edit(stored, target), { review, revise })
+  }
+  return { ...writer.outcome, notes: [...wildcardNotes(after, request), ...staysRevokedNotes(request, tables)] }
+}
+
+function namedCalls({ peer, services }: ImportTarget, callers: readonly string[] = []): Call[] {
+  return services.flatMap(service => callers.map(caller => ({ kind: 'import', service: nameKey(service), peer, caller })))
+}
+
+/** Ending the exceptions of some services names each of their revocations, because `unimport` has stored both. */
+function exceptedCalls(target: ImportTarget, revocations: Revocations): Call[] {
+  const named = namedCalls(target, ['*'])
+  return [...named, ...revocations.ofPeer('import', target.peer).filter(each => named.some(call => covers(call, each)))]
+}
+
+/** Names the revoked imports that an imported wildcard overlaps. */
+function staysRevokedNotes({ targets, callers }: Import, tables: Tables): string[] {
+  const named = targets.flatMap(each => namedCalls(each, callers))
+  const next = tables.revocations().value.lifting(currentActor()?.claimedFile ? [] : named)
+  const overlaps = next.imports.flatMap(revocation => named.flatMap(each => commonCalls(revocation, each) ?? []))
+  const calls = overlaps.map((each): Call => ({ kind: 'import', ...each })).filter(each => next.closing(each))
+  return staysClosedNotes(calls, tables.partitionName).map(plainText)
 }
 
 function withImports(stored: StoredImports, { peer, services }: ImportTarget, request: Import): ImportedServices[] {

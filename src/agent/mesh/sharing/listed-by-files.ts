@@ -2,6 +2,10 @@
  * The part of `unshare` and `unimport` that concerns the files of `isthmus apply`. It names the files that list a revoked item. It also
  * revokes an item that is closed only because a file has withdrawn it, which another host or a reverted file would open again.
  */
+import { MeshError } from '../../../lib/errors.ts'
+import type { Call } from '../../../mesh/revocation/revocation.ts'
+import { callText } from '../../../mesh/access/revocation-text.ts'
+import type { Revocations } from '../../../mesh/revocation/revocations.ts'
 import { importTargets, partsOfShareKey, peerOf, serviceOf } from '../../../mesh/apply/applied-files.ts'
 import { type ReportedEvent, historyId, isBarred, portCaller, subjectOf } from '../../../mesh/apply/history.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
@@ -12,15 +16,8 @@ import type { AppliedFiles } from '../../state/catalog/applied-files.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { currentActor } from '../../lib/actor.ts'
 
-export interface ListedCall {
-  kind: 'share' | 'import'
-  service: string
-  peer: string
-  caller: string
-}
-
 interface Request {
-  matches: (call: ListedCall) => boolean
+  matches: (call: Call) => boolean
   /** Throws unless the client may revoke the calls of this service. */
   review?: (service: string) => unknown
   /** May throw to refuse the differences, before they are stored. */
@@ -50,20 +47,30 @@ export async function revokeInFiles(
   })
   const differences = withdrawn.map((call): Difference => {
     const { service, peer: Peer, caller: Caller } = call
-    return { Action: 'add', Kind: 'revocation', Name: service, Service: service, Peer, Caller, Text: `no file opens ${textOf(call)} again` }
+    return {
+      Action: 'add',
+      Kind: 'revocation',
+      Name: service,
+      Service: service,
+      Peer,
+      Caller,
+      Text: `no file opens ${callText(call)} again`,
+    }
   })
   reviewDifferences?.(differences)
   if (!isDryRun && events.length > 0) await appliedFiles.remember(events)
-  const notes = [...new Set(listed.map(call => `${call.file} lists ${textOf(call)}, which stays closed; remove it from the file`))]
+  const notes = [...new Set(listed.map(call => `${call.file} lists ${callText(call)}, which stays closed; remove it from the file`))]
   const more = notes.length > maxNotes ? [`files list ${notes.length - maxNotes} more of these; "isthmus status" names them`] : []
   return { differences, notes: [...notes.slice(0, maxNotes), ...more] }
 }
 
-function textOf({ kind, service, peer, caller }: ListedCall): string {
-  return kind === 'share' ? `${service} for ${caller}@${peer}` : `the import of ${service}@${peer} for ${caller}`
+/** Throws if a file lists one of these calls, and it is revoked. Its item could never take effect. */
+export function refuseRevokedForFile(calls: readonly Call[], revocations: Revocations | undefined): void {
+  const call = currentActor()?.claimedFile && calls.find(each => revocations?.closing(each))
+  if (call) throw new MeshError('conflict', `${callText(call)} was revoked, so only the command "${call.kind}" opens it`)
 }
 
-function withdrawnCalls(tables: Tables): ListedCall[] {
+function withdrawnCalls(tables: Tables): Call[] {
   return [...tables.histories.values()].flatMap(history =>
     history.withdrawn.flatMap(({ caller }) =>
       caller === portCaller || isBarred(history, caller, Date.now()) ? [] : { ...subjectOf(history.id), caller },
@@ -71,7 +78,7 @@ function withdrawnCalls(tables: Tables): ListedCall[] {
   )
 }
 
-async function listedCalls(appliedFiles: AppliedFiles): Promise<(ListedCall & { file: string })[]> {
+async function listedCalls(appliedFiles: AppliedFiles): Promise<(Call & { file: string })[]> {
   return (await appliedFiles.list())
     .filter(each => !each.isRemoved)
     .flatMap(({ applied }) => [
@@ -87,7 +94,7 @@ async function listedCalls(appliedFiles: AppliedFiles): Promise<(ListedCall & { 
     ])
 }
 
-function openCallers({ kind, service, peer }: ListedCall, tables: Tables): string[] {
+function openCallers({ kind, service, peer }: Call, tables: Tables): string[] {
   if (kind === 'share') {
     const { sources = [] } = tables.configEntry('service-intentions', service).value ?? {}
     return sources.filter(each => each.peer === peer && grantsAccess(each)).map(each => each.name)

@@ -10,7 +10,7 @@ import { affectedNames, edgeEntryKinds, gapsOf, whatIf } from '../../../mesh/exp
 import type { Verdict } from '../../../mesh/explain/why-report.ts'
 import { namesByConsumer } from '../../../mesh/routing/exported.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
-import { type EntryName, type EntrySet } from '../../../mesh/validation/entry-set.ts'
+import { type EntryName, EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import { changedTables, type EntryTables, writeOf } from '../../state/catalog/entries/changed-tables.ts'
 import { accessDeciding, effectsOfRestore } from './effects.ts'
@@ -66,7 +66,7 @@ export function changedImports(versions: Versions, changed: readonly EntryName[]
   if (!changed.some(each => each.kind === 'imported-services')) return []
   return importCalls(versions, [], otherService).flatMap(call => {
     const { service, peer } = call.destination
-    const [before, after] = versions.map(each => mayImport(each.all('imported-services'), call.source.service, service, peer))
+    const [before, after] = versions.map(each => mayImport(each.imports, call.source.service, service, peer))
     return before === after ? [] : { ...call, isGain: after! }
   })
 }
@@ -105,7 +105,8 @@ async function allowsCalls(versions: Versions, changed: readonly EntryName[], so
   })
   const services = [...(asWritten(versions[0].exports)?.services ?? []), ...rows]
   const exports = ExportedServices.parse({ kind: 'exported-services', name: tables.partitionName, services })
-  const entries = (set: EntrySet) => [...set.entries(), ...(rows.length > 0 ? [exports] : [])]
+  // Revocations are left out, because a grant that one of them closes would pass after a lift.
+  const entries = (set: EntrySet) => new EntrySet([...set.entries(), ...(rows.length > 0 ? [exports] : [])], tables.partitionName)
   const { gained, lost, gaps } = await effectsOfRestore(
     [entries(versions[0]), entries(versions[1])],
     [defaultAction, defaultAction],

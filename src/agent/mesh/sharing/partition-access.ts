@@ -3,7 +3,8 @@ import { MeshError } from '../../../lib/errors.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
 import { grantsAccess } from '../../../mesh/sharing/shares.ts'
-import type { ConfigEntries, EntryDeletion, EntryWrite } from '../../state/catalog/entries/config-entries.ts'
+import type { ConfigEntries } from '../../state/catalog/entries/config-entries.ts'
+import type { EntryDeletion, EntryWrite } from '../../state/catalog/entries/entry-writer.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 
 /** Removes `partition` from the exports, intentions and sameness groups of another one. Throws if those change meanwhile. */

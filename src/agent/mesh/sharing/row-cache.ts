@@ -24,7 +24,7 @@ export class RowCache {
 
   constructor(entries: EntrySet, previous?: RowCache) {
     this.#entries = entries
-    if (!previous) return
+    if (!previous || previous.#entries.revocations !== entries.revocations) return
     const changed = new Set([...new Set(entries.entries()).symmetricDifference(new Set(previous.#entries.entries()))].map(keyOf))
     for (const [name, cached] of previous.#byName) if (!cached.readKeys.some(key => changed.has(key))) this.#byName.set(name, cached)
   }

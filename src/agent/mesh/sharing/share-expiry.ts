@@ -97,7 +97,7 @@ export class ShareExpiry {
       if (meta?.[sourceMeta] !== undefined) continue
       try {
         const changes = (history ??= await audit.history('service-intentions'))
-        await actingAs(undefined, () => configEntries.changeShares(entries => withRecordedTerms(entries.intentions(name), changes)))
+        await actingAs(undefined, () => configEntries.items.changeShares(entries => withRecordedTerms(entries.intentions(name), changes)))
         this.#searched.set(name, modifyIndex)
       } catch (error) {
         logger.warn({ service: name, error: messageOf(error) }, 'cannot recover the terms of an expired share; retrying')
@@ -112,7 +112,7 @@ export class ShareExpiry {
     let former: ShareEntries | undefined
     const compute = (entries: ShareEntries) => expire(entries, service, clock.nowMs(), (former ??= entries))
     try {
-      await actingAs({ operation: 'share expiry' }, () => configEntries.expireShares(compute))
+      await actingAs({ operation: 'share expiry' }, () => configEntries.items.revoke(compute))
       logger.info({ service }, 'a share has expired')
     } catch (error) {
       logger.warn(

@@ -2,6 +2,8 @@
  * Validates a request to share a service (export it to a peer and allow the peer's callers). The share command and
  * the Kubernetes Share resource both use these functions.
  */
+import type { Caller } from '../../../mesh/authorization/effective-access.ts'
+import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { PeerCaller, ShareTerms } from '../../../mesh/sharing/shares.ts'
 import { parseServiceName } from '../../../mesh/explain/why-report.ts'
@@ -93,8 +95,14 @@ export function callerOf(text: string): PeerCaller {
   const name = /[\s,]/.test(text) ? undefined : parseServiceName(text)
   if (name?.peer) return { name: name.service, peer: name.peer }
   throw badRequest(
-    `${JSON.stringify(text)} is not a service of a peer: write SERVICE@PEER, or '*@PEER' for all. For local callers, use "isthmus intention"`,
+    `${JSON.stringify(text)} is not a service of a peer: write SERVICE@PEER, or '*@PEER' for all. To allow a local caller, use "isthmus intention"`,
   )
+}
+
+/** Reads `SERVICE@PEER`, or `PARTITION/SERVICE` for a caller of this cluster. `own` is the partition of the request. */
+export function anyCallerOf(text: string, own: string): Caller {
+  const [, partition, name] = /^([^/@\s,]+)\/(?:default\/)?([^/@\s,]+)$/.exec(text) ?? []
+  return name ? { name, partition: otherPartition(partition, own) } : callerOf(text)
 }
 
 export function distinct(names: readonly string[]): string[] {

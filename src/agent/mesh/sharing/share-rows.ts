@@ -2,10 +2,11 @@
  * Lists shares with their effective access. There is a row for each intention of a peer's caller, and for each caller that reaches an
  * exported name through the intentions of a route's target. For a call, the most specific row applies.
  */
+import { entrySetOf } from '../../state/catalog/entries/changed-tables.ts'
 import { commandsIn, plainText } from '../../../lib/text/advice.ts'
 import { compareText } from '../../../lib/collections/order.ts'
 import { runAtOnce, runInSlices } from '../../../lib/time/slices.ts'
-import { EntrySet } from '../../../mesh/validation/entry-set.ts'
+import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { chainNames } from '../../state/catalog/entries/chains.ts'
 import { Tables } from '../../state/catalog/tables/tables.ts'
 import { type SharingSource, type SharingView, sharingView, storedEntries } from './sharing-view.ts'
@@ -22,7 +23,7 @@ import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { consumersIn, isExportedToPeer, namesExportedTo } from '../../../mesh/routing/exported.ts'
 import { isOfCommand, kubectlName, resourcesOfItem } from '../../../mesh/sharing/claims.ts'
-import { type ShareState, expiryOf, hasExpired, isRevocation, wasDenied } from '../../../mesh/sharing/share-state.ts'
+import { type ShareState, type StoredSource, expiryOf, hasExpired, isStrictDenial, wasDenied } from '../../../mesh/sharing/share-state.ts'
 import { grantsAccess, hasExpiredEarly, renewalAdvice, requestTermsOf, sharedMembers } from '../../../mesh/sharing/shares.ts'
 import { type Suspension, resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
 import type { ShareRow } from '../../../wire/sharing/shares.ts'
@@ -57,7 +58,7 @@ export async function allShareRows(
   readsAll: boolean,
 ): Promise<{ view: SharingView; rows: ShareRow[] }> {
   const { tables } = source
-  const entries = new EntrySet(tables.configEntries().value, tables.partitionName)
+  const entries = entrySetOf(tables)
   const view = sharingView(source, (kind, name) => entries.get(kind, name))
   const cache = new RowCache(entries, readsAll ? lastListings.get(tables) : undefined)
   const ofEntry: EntryRows = entry =>
@@ -136,7 +137,11 @@ function* listRows(
 ): Generator<void, ShareRow[]> {
   const exports = visible.configEntry('exported-services', view.tables.partitionName).value
   const row = rowMaker(view, storedEntries(visible))
-  const [intentions, routed] = [visible.configEntries('service-intentions').value, chainNames(visible).value]
+  const stored = new Set(visible.configEntries('service-intentions').value)
+  const intentions = view.tables
+    .enforcedIntentions()
+    .value.filter(each => stored.has(each) || (!asWritten(each) && view.mayRead(each.name)))
+  const routed = chainNames(visible).value
   const rows: ShareRow[] = []
   for (const entry of intentions) for (const each of yield* ofEntry(entry)) rows.push(each)
   const members = new Set(rows.flatMap(({ Members = [], Peer }) => Members.map(each => `${each}@${Peer}`)))
@@ -235,7 +240,7 @@ function storedColumns(entry: ServiceIntentions, source: IntentionSource): Parti
     Command: renewal?.Command,
     ExpiredEarly: (!isDenied && hasExpiredEarly(source, Date.now())) || undefined,
     Resource: isOfCommand(entry, item) ? undefined : resourcesOfItem(entry, item).map(kubectlName)[0],
-    ...(!isRevocation(source) && groupColumn(source)),
+    ...(isStrictDenial(source) ? (source as StoredSource).revocation && { IsRevoked: true } : groupColumn(source)),
     Paths: paths,
     Methods: methods,
     RequestsPerSecond: source.limits?.requestsPerSecond,

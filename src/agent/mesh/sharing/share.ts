@@ -2,7 +2,7 @@
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { share } from '../../../mesh/access/share.ts'
-import { historyId, isWithdrawn } from '../../../mesh/apply/history.ts'
+import { historyId, isWithdrawn, memberCaller } from '../../../mesh/apply/history.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
 import type { App } from '../../../mesh/catalog/managed-service.ts'
@@ -18,7 +18,12 @@ import {
   isCaller,
 } from '../../../mesh/sharing/shares.ts'
 import type { ShareRequest } from '../../../wire/sharing/shares.ts'
-import type { ConfigEntries, ShareChange } from '../../state/catalog/entries/config-entries.ts'
+import type { ConfigEntries } from '../../state/catalog/entries/config-entries.ts'
+import type { Edit } from '../../state/catalog/entries/item-writer.ts'
+import type { Call } from '../../../mesh/revocation/revocation.ts'
+import { shareCall } from '../../../mesh/access/revoked-shares.ts'
+import { membersOf } from '../../../mesh/sharing/share-members.ts'
+import { refuseRevokedForFile } from './listed-by-files.ts'
 import type { Alongside } from '../../state/catalog/pending-changes.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { refineActor } from '../../lib/actor.ts'
@@ -35,8 +40,7 @@ export interface Share extends Omit<ShareRequest, 'resume'> {
   alongside?: Alongside
 }
 
-export interface ShareOutcome extends Shared {
-  changes: ShareChange[]
+export interface ShareOutcome extends Shared, Edit {
   differences: Difference[]
   expiresAt: string | undefined
   /** True if the share has replaced terms that allowed calls. */
@@ -69,20 +73,35 @@ export async function shareServices(
     if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(entries.intentions(service), caller))))
       throw new MeshError('bad-request', advised`the share has ended, so nothing was changed; "${isthmus`share`}" lists the active ones`)
     notes = inheritanceNotes(shared, terms, entries)
-    return permit(next)
+    const lifts = namedCalls(shared, entries)
+    refuseRevokedForFile(
+      lifts.filter(each => services.some(name => nameKey(name) === each.service) || members.includes(each.service)),
+      entries.revocations,
+    )
+    return { entries: permit(next), lifts }
   }
-  const reviewChanges = previewed && ((changes: ShareChange[]) => demandPreviewed(previewed, 'entries', diffOf(changes)))
-  const changes = await (hosted
+  const reviewChanges = previewed && ((edit: Edit) => demandPreviewed(previewed, 'entries', diffOf(edit)))
+  const edit = await (hosted
     ? commitAppShare(
         { ...hosted, service: services[0]!, callers, terms, isDryRun: dryRun, reviewChanges },
         { tables, configEntries },
         review,
       )
-    : configEntries.changeShares(entries => review(share(entries, services, callers, terms), entries), dryRun, {
+    : configEntries.items.changeShares(entries => review(share(entries, services, callers, terms), entries), {
+        isDryRun: dryRun,
         review: reviewChanges,
         alongside: alongside && (() => alongside),
       }))
-  return { ...shared, expiresAt, changes, differences: diffOf(changes), replacesTerms: changes.some(replacesTerms), notes }
+  return { ...shared, ...edit, expiresAt, differences: diffOf(edit), replacesTerms: edit.changes.some(replacesTerms), notes }
+}
+
+/** Lists the calls whose revocations a share lifts. A caller of a service may call its members, and a named member is exported to the peer. */
+function namedCalls({ services, callers, members }: Shared, entries: ShareEntries): Call[] {
+  const names = [...services.flatMap(service => [service, ...membersOf(entries, service)]), ...members]
+  return callers.flatMap(caller => [
+    ...names.map(name => shareCall(name, caller)),
+    ...members.map(name => shareCall(name, { ...caller, name: memberCaller })),
+  ])
 }
 
 function isActive(entry: ServiceIntentions | undefined, caller: PeerCaller): boolean {
@@ -101,5 +120,5 @@ export async function removeDenial(
     const sources = entry?.sources.filter(each => !isCaller(each, caller) || each.action !== 'deny') ?? []
     return entry && sources.length < entry.sources.length ? [{ ...entry, sources }] : []
   }
-  await configEntries.changeShares(compute, isDryRun, { intent: 'lifts' })
+  await configEntries.items.changeShares(compute, { isDryRun })
 }

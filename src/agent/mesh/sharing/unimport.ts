@@ -1,4 +1,10 @@
 /** The operation `unimport`: withdraws imports, and closes the ports of all hosts that lead to them (agent/operations/apps/README.md). */
+import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
+import type { Call } from '../../../mesh/revocation/revocation.ts'
+import { revokedImports } from '../../../mesh/access/revoked-imports.ts'
+import type { ChangeView } from '../../state/catalog/entries/change-view.ts'
+import { storedEntriesOf } from '../../state/catalog/entries/changed-tables.ts'
+import { storedImports } from '../../state/catalog/tables/stored-imports.ts'
 import {
   type ImportedCall,
   type Withdrawal,
@@ -19,7 +25,7 @@ import { managedSidecars, putPending } from '../../state/catalog/pending-changes
 import type { PortOwners } from '../../state/catalog/port-owners.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { AppliedFiles } from '../../state/catalog/applied-files.ts'
-import { type ListedCall, revokeInFiles } from './listed-by-files.ts'
+import { revokeInFiles } from './listed-by-files.ts'
 import { type ImportOutcome, ImportWriter } from './import-writer.ts'
 
 export interface Unimport {
@@ -57,6 +63,7 @@ export async function unimportServices(
     parts,
   )
   const before = tables.configEntries('imported-services').value
+  const storedBefore = storedImports(tables)
   const known = {
     isPeer: (name: string) => tables.peering(name).value !== undefined,
     ports: (withdrawal: Withdrawal) => portsOf(withdrawal, tables).map(each => each.port.destinationName),
@@ -76,7 +83,10 @@ export async function unimportServices(
       return { ops: writes.flatMap(each => each.ops), compare: writes.flatMap(each => each.compare) }
     }
     const reviewWithPorts = review && ((changes: Difference[]) => review(changes, portsOf(withdrawal, tables)))
-    await writer.store(stored => unimport(stored, withdrawal), { alongside, review: reviewWithPorts, intent: 'revokes' })
+    const revise = (edited: readonly ImportedServices[], { revocations }: ChangeView) => ({
+      revokes: revokedImports(withdrawal, { stored: storedEntriesOf(tables, ''), edited, revocations }),
+    })
+    await writer.store(stored => unimport(stored, withdrawal), { alongside, review: reviewWithPorts, revise })
     const ports = (isDryRun ? hosts : hosts.slice(0, maxNodes)).flatMap(([, ofHost]) => ofHost)
     closed.push(...ports)
     if (isDryRun) return
@@ -85,11 +95,11 @@ export async function unimportServices(
   }
   for (const each of withdrawals) await withdraw(each)
   const { differences, entries } = writer.outcome
-  const allowed = stillAllowed(before, withdrawals)
+  const allowed = stillAllowed(storedBefore, withdrawals)
   return { differences: [...differences, ...inFiles.differences], entries, closed, stillAllowed: allowed, notes: inFiles.notes }
 }
 
-function covers(withdrawal: Withdrawal, { kind, service, peer, caller }: ListedCall): boolean {
+function covers(withdrawal: Withdrawal, { kind, service, peer, caller }: Call): boolean {
   const { callers, hosts } = withdrawal
   return kind === 'import' && withdrawal.peer === peer && isNamed(withdrawal, service) && (callers?.includes(caller) ?? !hosts)
 }

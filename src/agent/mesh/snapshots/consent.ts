@@ -2,12 +2,13 @@
  * Applies the `imported-services` entries, which say who may call a peer's services, to the snapshot of one caller: a sidecar, or an
  * ingress or API gateway under its own name.
  */
+import { withoutRevokedImports } from '../../../mesh/authorization/import-fallback.ts'
 import { importsOfCaller, mayImport } from '../../../mesh/authorization/imports.ts'
 import { hasEnded } from '../../../mesh/peering/peering.ts'
 import { endAdvice, endedShareOf, endText, lacksShare } from '../../../mesh/sharing/terms.ts'
 import type { Self, UpstreamResource } from '../../../mesh/snapshot/snapshot.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
-import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
+import { storedImports, storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
 
 /** The name in the proxy's certificate. */
@@ -21,9 +22,12 @@ export function refusedCaller(
   service: string,
   peer: string,
   builder: SnapshotBuilder,
-  { tables }: SnapshotContext,
+  { tables, isOutdated }: SnapshotContext,
 ): string | undefined {
-  return mayImport(storedImportsOf(peer, tables, builder), callerOf(proxy), service, peer) ? undefined : callerOf(proxy)
+  const [entries, caller] = [storedImportsOf(peer, tables, builder), callerOf(proxy)]
+  return mayImport(isOutdated ? withoutRevokedImports(importsOfCaller(entries, caller)) : entries, caller, service, peer)
+    ? undefined
+    : caller
 }
 
 /** Returns the protocol and an error text if the peer has reported that it no longer shares the service with this caller. */
@@ -56,7 +60,7 @@ export function shareEndOf(cause: string, next: string) {
   return { shareEnd: `${cause}; ${next}`, shareEndParts: { cause, next } }
 }
 
-export function consentOf(proxy: NodeService, builder: SnapshotBuilder, { tables }: SnapshotContext): Pick<Self, 'imports'> {
-  const entries = builder.read(tables.configEntries('imported-services'))
-  return entries.length === 0 ? {} : { imports: importsOfCaller(entries, callerOf(proxy)) }
+export function consentOf(proxy: NodeService, builder: SnapshotBuilder, { tables, isOutdated }: SnapshotContext): Pick<Self, 'imports'> {
+  const own = importsOfCaller(storedImports(tables, builder), callerOf(proxy))
+  return own.length === 0 ? {} : { imports: isOutdated ? withoutRevokedImports(own) : own }
 }

@@ -83,7 +83,7 @@ export function callersOf(service: string, builder: SnapshotBuilder, context: Sn
 
 /** Adds the intentions of an exported name that also apply to its calls to other services, for a mesh gateway. */
 export function addCalledName(name: string, builder: SnapshotBuilder, context: SnapshotContext): void {
-  const called = { sources: calledSources(builder.read(context.tables.configEntry('service-intentions', name))) }
+  const called = { sources: calledSources(each => builder.read(context.tables.configEntry('service-intentions', each)), name) }
   builder.add('intentions', resourceNames.called(name), called)
 }
 
@@ -95,7 +95,7 @@ export function addNamesPassedTo(service: string, builder: SnapshotBuilder, cont
     if (isSameName(name, service) || !hasConsumer(exports, name, () => true)) continue
     const compiled = builder.read(readChain(tables, { service: name, datacenter, trustDomain: ca.trustDomain }))
     if (!compiled.ok || !Object.values(withinCluster(compiled.chain).targets).some(each => isSameName(each.service, service))) continue
-    const sources = calledSources(builder.read(tables.configEntry('service-intentions', name)))
+    const sources = calledSources(each => builder.read(tables.configEntry('service-intentions', each)), name)
     const providers = providersOfCalled(sources).flatMap(provider => {
       const entry = builder.read(tables.configEntry('jwt-provider', provider))
       return entry ? [[provider, providerResource(entry)] as const] : []

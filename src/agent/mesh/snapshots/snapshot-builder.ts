@@ -37,7 +37,7 @@ export type SnapshotTables = Pick<
   | 'peerings'
   | 'externalNames'
   | 'suspensions'
-  | 'histories'
+  | 'revocations'
   | 'drain'
   | 'stops'
   | 'pendingChanges'
@@ -79,6 +79,8 @@ export interface SnapshotContext {
   isLocalProxy?: boolean | undefined
   /** True if the proxy cannot apply the source address `host`. */
   lacksHostSource?: boolean | undefined
+  /** True if the proxy or its client agent runs the previous release. */
+  isOutdated?: boolean | undefined
   /** Set by `why`, so that its plan lacks what an Envoy ignores: last resorts, and subsets at peers. */
   isEnvoy?: boolean | undefined
   /** True if the cluster does not persist its data. */

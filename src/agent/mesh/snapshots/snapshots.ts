@@ -135,7 +135,7 @@ export class Snapshots {
       ...traits
     }: { view?: () => TokenView; node?: string; held?: string | undefined; names?: string[] } & Pick<
       SnapshotContext,
-      'isLocalProxy' | 'lacksHostSource'
+      'isLocalProxy' | 'lacksHostSource' | 'isOutdated'
     > = {},
   ): Pick<SnapshotStream, 'flush' | 'close' | 'refusedImports' | 'callsByName'> | undefined {
     const names = given && new Set(given)

@@ -36,7 +36,7 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
   }
   return {
     partitionName: tables.partitionName,
-    histories: tables.histories,
+    revocations: () => tables.revocations(),
     // Other partitions' exports are not filtered. A proxy's token may write a service, and so may read all imports (`allowsImported`).
     foreign: name => tables.foreign(name),
     partitions: () => tables.partitions(),

@@ -2,22 +2,27 @@
  * Collects what this agent knows about one call for the `why` command (mesh/explain): the snapshots of the proxies on its path, compiled as
  * the proxies do, with the registrations, entries and peers they came from. Read-only.
  */
-import { adviceOf } from '../../../lib/text/advice.ts'
+import { liftCommand } from '../../../mesh/access/revocation-text.ts'
+import { revokedText } from '../../../mesh/revocation/revocation.ts'
+import { shareCall } from '../../../mesh/access/revoked-shares.ts'
+import { WrittenAccess } from '../../../mesh/access/written-access.ts'
+import { storedEntriesOf } from '../../state/catalog/entries/changed-tables.ts'
+import { storedImportsOf } from '../../state/catalog/tables/stored-imports.ts'
+import { adviceOf, advised } from '../../../lib/text/advice.ts'
 import { encode } from '../../../lib/shape.ts'
-import { isRevoked, marksFor } from '../../../mesh/access/revocations.ts'
 import { isHttpLike } from '../../../mesh/config/protocol.ts'
-import { membersOf } from '../../../mesh/sharing/share-members.ts'
+import { serviceOfMember } from '../../../mesh/sharing/share-members.ts'
 import type { ConfigEntryKind } from '../../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
 import { isSuspended, resumeAdvice, suspensionText } from '../../../mesh/sharing/suspension.ts'
-import { expiryText, renewalAdvice, reshareAdvice, type PeerCaller } from '../../../mesh/sharing/shares.ts'
+import { expiryText, renewalAdvice, reshareAdvice } from '../../../mesh/sharing/shares.ts'
 import type { IntentionsEntry } from '../../../mesh/explain/entry-with-source.ts'
 import type { Freshness } from '../../../mesh/peering/freshness.ts'
 import { importDecision } from '../../../mesh/authorization/imports.ts'
 import { quotasText, termsText } from '../../../mesh/sharing/terms.ts'
 import type { Peering } from '../../../mesh/peering/peering.ts'
 import { compile, resourceKey, type GatewayPlan, type Plan, type Resources, type SidecarPlan } from '../../../mesh/plan/plan.ts'
-import { consumersIn, partitionConsumersIn, servedElsewhereMeta } from '../../../mesh/routing/exported.ts'
+import { consumersIn, partitionConsumersIn, servedElsewhereMeta, isExportedToPeer } from '../../../mesh/routing/exported.ts'
 import { isEdgeKind } from '../../../mesh/snapshot/edge-listener.ts'
 import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
 import { type CheckServiceNode, leadsToService, NodeService, type Upstream } from '../../../mesh/catalog/service.ts'
@@ -31,7 +36,6 @@ import type { Question } from '../../../mesh/explain/why.ts'
 import { JwtVerifier } from '../../../wire/jwt/jwt-verifier.ts'
 import { readChain } from '../../state/catalog/entries/chains.ts'
 import { isTerminating, linkOf } from '../../state/catalog/entries/linked-services.ts'
-import { storedRevocations } from '../../state/catalog/entries/revocation-rule.ts'
 import { isDownAtPeer } from '../../state/catalog/imports/down-at-peer.ts'
 import { servingInstances } from '../../state/catalog/liveness-check.ts'
 import { nameOwner } from '../../state/catalog/name-owner.ts'
@@ -54,9 +58,9 @@ import { exportedChain } from '../../state/catalog/partition-exports.ts'
 import { addChain } from './chains.ts'
 import { clusterOf } from './place.ts'
 import { upstreamIn } from './traffic.ts'
-import { hasExpired, isRevocation } from '../../../mesh/sharing/share-state.ts'
+import { hasExpired, isStrictDenial } from '../../../mesh/sharing/share-state.ts'
 import { CalledName, calledSources } from '../../../mesh/authorization/called-name.ts'
-import { EffectiveAccess, originKey, sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
+import { type Caller, EffectiveAccess, originKey, sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
 import { names } from '../../../mesh/snapshot/resource-names.ts'
 import { asWritten, groupOf } from '../../../mesh/sharing/group-expansion.ts'
 
@@ -94,13 +98,13 @@ function sceneOf(context: SnapshotContext, peerings: PeeringFacts, enter?: Enter
     indexOf: (kind, name) => indexOf(context, kind, name),
     intentionsEntry: service => intentionsEntry(context, service),
     groupOf: source => groupOfSource(context, source),
-    calledName: name => new CalledName(calledSources(tables.configEntry('service-intentions', name).value)),
+    calledName: name => new CalledName(calledSources(each => tables.configEntry('service-intentions', each).value, name)),
     endedShare: (service, caller) => endedShare(context, service, caller),
     chain: (service, localCaller) => readChain(tables, { service, datacenter, trustDomain, localCaller }).value,
     caller: undefined,
     peer: name => peerFacts(name, context, peerings),
     imported: (service, peer) => importedFacts(service, peer, context, peerings),
-    importDecision: (caller, { service, peer }) => importDecision(tables.configEntries('imported-services').value, caller, service, peer),
+    importDecision: (caller, { service, peer }) => importDecision(storedImportsOf(peer, tables), caller, service, peer),
     terms: (service, peer, caller) => termsText(tables.peering(peer).value?.terms, service, caller),
     quotas: (service, peer, caller) => quotasText(tables.peering(peer).value?.terms, service, caller),
     consumers: service => consumersOf(service, new SnapshotBuilder(), context),
@@ -191,36 +195,51 @@ function indexOf({ tables }: SnapshotContext, kind: ConfigEntryKind, name: strin
 
 /** The intentions as the API shows them. */
 function intentionsEntry({ tables }: SnapshotContext, service: string): IntentionsEntry | undefined {
-  const entry = tables.configEntry('service-intentions', service).value
-  return entry && (encode(ServiceIntentions, asWritten(entry)) as IntentionsEntry)
+  const entry = asWritten(tables.configEntry('service-intentions', service).value)
+  return entry && (encode(ServiceIntentions, entry) as IntentionsEntry)
 }
 
 function groupOfSource({ tables }: SnapshotContext, { name, peer = '', destination }: Intentions['sources'][number]) {
   const { sources = [] } = tables.configEntry('service-intentions', destination).value ?? {}
   const found = sources.find(each => each.name === name && originKey(each) === peer)
   const group = found && groupOf(found)
-  if (!group || !isRevocation(found)) return group ? { group } : undefined
-  const isRevokedHere = sources.some(each => !groupOf(each) && each.name === '*' && originKey(each) === peer && isRevocation(each))
+  if (!group || !isStrictDenial(found)) return group ? { group } : undefined
+  const isRevokedHere = sources.some(each => !groupOf(each) && each.name === '*' && originKey(each) === peer && isStrictDenial(each))
   return { group, revokedIn: isRevokedHere ? destination : '*' }
 }
 
-function endedShare({ tables }: SnapshotContext, service: string, caller: PeerCaller): ReturnType<WhyScene['endedShare']> {
-  const resolver = (name: string) => tables.configEntry('service-resolver', name).value
-  const main = resolver(service)?.redirect?.service ?? ''
+function endedShare({ tables, datacenter }: SnapshotContext, service: string, caller: Caller): ReturnType<WhyScene['endedShare']> {
   const intentions = (name: string) => tables.configEntry('service-intentions', name).value
   // A member (an instance called by its own name) uses its service's intentions.
-  const called = membersOf({ resolver }, main).includes(service) ? main : service
+  const called = serviceOfMember({ resolver: name => tables.configEntry('service-resolver', name).value }, service) ?? service
   const { source } = new EffectiveAccess({ intentions, protocol: name => tables.protocol(name).value }).of(caller, called)
-  if (source) {
+  const stored = source && sourcesFrom(intentions(source.destination), caller).find(each => each.name === source.name)!
+  if (stored && hasExpired(stored)) {
     const entry = intentions(source.destination)!
-    const stored = sourcesFrom(entry, caller).find(each => each.name === source.name)!
-    if (hasExpired(stored)) return { text: expiryText(entry, stored), next: adviceOf(renewalAdvice(entry, stored, Date.now())) }
+    return { text: expiryText(entry, stored), next: adviceOf(renewalAdvice(entry, stored, Date.now())) }
   }
   const suspension = tables.suspensions().value.find(each => each.peer === caller.peer)
   if (!source && isSuspended(suspension, service)) return { text: suspensionText(suspension), next: resumeAdvice(suspension) }
-  const call = { kind: 'share', service: nameKey(called), peer: caller.peer, caller: nameKey(caller.name) } as const
-  if (!isRevoked(marksFor(storedRevocations(tables), caller.peer), call)) return undefined
-  return { text: 'the call was revoked', next: reshareAdvice(called, caller, isHttpLike(tables.protocol(called).value)) }
+  const revocations = tables.revocations().value
+  const call = [called, service].map(name => shareCall(name, caller)).find(each => revocations.closing(each))
+  if (!call) return undefined
+  const [revocation, { peer }] = [revocations.closing(call)!, caller]
+  const text = `the call was ${revokedText(revocation)}`
+  const written = new WrittenAccess(storedEntriesOf(tables, datacenter))
+  const isExported = () => isExportedToPeer(written.entries.get('exported-services', tables.partitionName), service, peer!)
+  if (!peer || (written.allows(call) && isExported()))
+    return {
+      text,
+      next: advised`to let the intentions decide again: ${liftCommand(revocation.service === nameKey(service) && called !== service ? revocation : call, tables.partitionName)}`,
+    }
+  const members = called === service ? [] : ['--members', service]
+  return {
+    text,
+    next: reshareAdvice(called, { name: caller.name, peer }, revocation, {
+      isHttp: isHttpLike(tables.protocol(called).value),
+      flags: members,
+    }),
+  }
 }
 
 /** The sidecars of a service, those on this node first. */

@@ -14,6 +14,8 @@ import type { Servers } from './servers.ts'
 export interface FormatChangeOptions {
   format: Pick<SharedFormat, 'isBehind' | 'latest' | 'raise' | 'convert' | 'finish'>
   servers: Pick<Servers, 'list'>
+  /** Runs the migrations that read several records. They find nothing to do once they have run. */
+  migrateRelated?: () => Promise<void>
   clock: Clock
   logger: Logger
 }
@@ -64,7 +66,7 @@ export class FormatChange {
   }
 
   async #check(): Promise<void> {
-    const { format, servers, clock, logger } = this.#options
+    const { format, servers, migrateRelated, clock, logger } = this.#options
     const now = clock.monotonicMs()
     if (this.#raisedAtMs === undefined) {
       const older = servers.list().value.filter(({ dataFormat }) => dataFormat < format.latest)
@@ -83,6 +85,11 @@ export class FormatChange {
     }
     const converted = await format.convert()
     if (converted > 0) logger.info({ entries: converted, format: format.latest }, 'stored data migrated to a new format')
-    else if (now - this.#raisedAtMs > lateWriteMs) await format.finish()
+    else if (now - this.#raisedAtMs > lateWriteMs) {
+      await migrateRelated?.()
+      await format.finish()
+      // Until `finish`, the servers have written the former format.
+      await migrateRelated?.()
+    }
   }
 }

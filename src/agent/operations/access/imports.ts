@@ -1,11 +1,19 @@
 /** The part of an access report about `imported-services`: which callers must confirm a change, who loses access, and what stays or becomes open. */
+import type { RevocationChanges, Revocations } from '../../../mesh/revocation/revocations.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { advise } from '../../../lib/text/advice.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import type { ImportedService, ImportedServices } from '../../../mesh/config/imported-services.ts'
 import { coversService, serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
-import { importedHosts, importEntryOf, importListsOf, importWords, mayImport } from '../../../mesh/authorization/imports.ts'
+import {
+  importedHosts,
+  importEntryOf,
+  importListsOf,
+  importWords,
+  mayImport,
+  withRevokedImports,
+} from '../../../mesh/authorization/imports.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import type { ProxyStream } from '../../../wire/cluster/server-link.ts'
 import type { OpenAccess } from '../../../mesh/access/open-access.ts'
@@ -19,13 +27,27 @@ export class ImportChange {
   readonly #changes: readonly ChangedImports[]
   readonly #before: readonly ImportedServices[]
   readonly #after: readonly ImportedServices[]
+  readonly #revised: RevocationChanges
 
   /** `stored` must hold all `imported-services` entries as they are after the changes. */
-  constructor(changes: readonly ChangedImports[], stored: readonly ImportedServices[]) {
+  constructor(
+    changes: readonly ChangedImports[],
+    stored: readonly ImportedServices[],
+    [former, present]: readonly [Revocations, Revocations],
+  ) {
     const names = new Set(changes.map(({ before, after }) => (before ?? after)!.name))
+    const { added, removed } = present.changesSince(former)
     this.#changes = changes
-    this.#after = stored
-    this.#before = [...stored.filter(each => !names.has(each.name)), ...changes.flatMap(each => each.before ?? [])]
+    this.#revised = { added: added.filter(each => each.kind === 'import'), removed: removed.filter(each => each.kind === 'import') }
+    this.#after = withRevokedImports(stored, present.imports)
+    this.#before = withRevokedImports(
+      [...stored.filter(each => !names.has(each.name)), ...changes.flatMap(each => each.before ?? [])],
+      former.imports,
+    )
+  }
+
+  get isEmpty(): boolean {
+    return this.#changes.length + this.#revised.added.length + this.#revised.removed.length === 0
   }
 
   /** False if the changes only add grants to existing entries. */
@@ -41,7 +63,7 @@ export class ImportChange {
 
   /** The services whose proxies must confirm the change. Creating or deleting an entry, or changing its host names, affects all (`*`). */
   get callers(): string[] {
-    return this.#changes.flatMap(({ before, after }) =>
+    const ofEntries = this.#changes.flatMap(({ before, after }) =>
       before && after && JSON.stringify(importedHosts([before])) === JSON.stringify(importedHosts([after]))
         ? [
             ...[...lostGrants(before, after), ...lostGrants(after, before)].map(each => each.caller),
@@ -50,6 +72,8 @@ export class ImportChange {
           ]
         : ['*'],
     )
+    // A revocation comes with a change of the entries, but a lift may not.
+    return ofEntries.length > 0 ? ofEntries : this.#revised.removed.map(each => each.caller)
   }
 
   /**

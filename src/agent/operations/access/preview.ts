@@ -1,5 +1,6 @@
 /** Reports who would gain or lose access by a change of config entries that is not stored. */
-import type { Change } from '../../../mesh/access/revocations.ts'
+import type { Change } from '../../../mesh/access/entry-changes.ts'
+import type { Revocations } from '../../../mesh/revocation/revocations.ts'
 import { requestText } from '../../../mesh/explain/what-if.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
@@ -11,16 +12,21 @@ import { reportOf } from './report.ts'
 import type { AccessRequest } from './request.ts'
 import { sharingSource, viewerOf } from './sharing-source.ts'
 
-export async function previewAccess(call: AccessRequest, changes: readonly Change[]): Promise<AccessReport | undefined> {
-  if (changes.length === 0) return undefined
+export async function previewAccess(
+  call: AccessRequest,
+  changes: readonly Change[],
+  revocations: Revocations,
+): Promise<AccessReport | undefined> {
   const { unfiltered: tables, agent } = call
-  const versions: [EntrySet, EntrySet] = [entrySetOf(tables), entrySetOf(changedTables(tables, changes))]
+  const isRevised = revocations !== tables.revocations().value
+  if (changes.length === 0 && !isRevised) return undefined
+  const versions: [EntrySet, EntrySet] = [entrySetOf(tables), entrySetOf(changedTables(tables, changes)).withRevocations(revocations)]
   const { value: defaultAction } = agent.acl.defaultIntention()
   const effects = await effectsOfRestore(
-    [[...versions[0].entries()], [...versions[1].entries()]],
+    versions,
     [defaultAction, defaultAction],
     sharingSource(call),
-    namesConcerned(versions, changes, tables),
+    isRevised ? undefined : namesConcerned(versions, changes, tables),
   )
   const { Allowed, Refused, Notes } = effectLists(effects)
   const add = (isGain: boolean, caller: string, action: string) =>

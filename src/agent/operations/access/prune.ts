@@ -3,11 +3,12 @@
  * stays if another writer owns it, or if its deletion would open access or change how a running service is called. A route is different:
  * deleting a broken one always lets more calls pass, so it stays only if calls would escape a restriction.
  */
+import { chainKinds } from '../../../mesh/routing/routed-names.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { mapInSlices } from '../../../lib/time/slices.ts'
 import { type Escape, escapesAt } from '../../../mesh/access/escaped-restrictions.ts'
 import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
-import { type Change, entriesIn, withChanges } from '../../../mesh/access/revocations.ts'
+import { type Change, entriesIn, withChanges } from '../../../mesh/access/entry-changes.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { changedGuardedSetting } from '../../../mesh/acl/defaults-permissions.ts'
 import { mayReadEntry, writePermissions } from '../../../mesh/acl/entry-permissions.ts'
@@ -25,12 +26,11 @@ import { hasItems } from '../../../mesh/sharing/entry-items.ts'
 import { membersOf } from '../../../mesh/sharing/share-members.ts'
 import { entryKey, entryLabel, type EntryName } from '../../../mesh/validation/entry-set.ts'
 import { sharingView } from '../../mesh/sharing/sharing-view.ts'
-import { beginsChain, chainKinds, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
+import { beginsChain, namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import { changedTables, entrySetOf, type EntryTables, snapshotOf, writeOf } from '../../state/catalog/entries/changed-tables.ts'
-import type { EntryDeletion, EntryWrite } from '../../state/catalog/entries/config-entries.ts'
+import type { EntryDeletion, EntryWrite } from '../../state/catalog/entries/entry-writer.ts'
 import { EntryChecks } from '../../state/catalog/entries/entry-checks.ts'
 import { afterDeletion } from '../../state/catalog/entries/host-settings.ts'
-import { storedRevocations } from '../../state/catalog/entries/revocation-rule.ts'
 import { acceptedItems } from '../../state/catalog/entries/write-steps.ts'
 import type { AccessRequest } from './request.ts'
 import { viewerOf } from './sharing-source.ts'
@@ -122,7 +122,7 @@ async function reasonsAgainstRerouting(
   const unchanged = {
     // The written entries may be valid only without the routes, for example if a protocol becomes tcp.
     formerChain: (name: string) => written.chain!(name) ?? stored.chain!(name),
-    revocations: storedRevocations(call.unfiltered),
+    revocations: call.unfiltered.revocations().value,
     isExported: (name: string, peer: string) => isExportedToPeer(entries.exports, name, peer),
   }
   const escapes = new Map<Deletion, Escape[]>()

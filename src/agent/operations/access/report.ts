@@ -3,6 +3,7 @@
  * The audit writer collects the committed changes for every route (apis/http/attributed.ts), so a new endpoint that changes config entries, peerings
  * or tokens gets a report without any code of its own.
  */
+import { subjectOf } from '../../../mesh/apply/history.ts'
 import { advise } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { mapInSlices } from '../../../lib/time/slices.ts'
@@ -42,7 +43,7 @@ import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing-s
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../mesh/sharing/effects.ts'
 import { hasProxies, proxiesOfName, proxiesOfSettings, unionOf, type Concerned } from '../../mesh/sharing/enforcing-proxies.ts'
 import { sharingView } from '../../mesh/sharing/sharing-view.ts'
-import { withGroupsExpanded } from '../../mesh/sharing/group-changes.ts'
+import { asEnforced, formerRevocations } from '../../mesh/sharing/enforced-changes.ts'
 
 /** Maximum length of a report in a response body. */
 const maxLength = 32 * 1024
@@ -65,13 +66,15 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
       ?.changes?.splice(0)
       .filter(each => partitionOf(each.partition) === call.partition) ?? []
   if (!known && committed.length === 0) return undefined
-  const changes = withGroupsExpanded(committed, call.unfiltered)
+  const changes = asEnforced(committed, call.unfiltered)
   const of = <T>(...kinds: string[]) => changes.filter(each => kinds.includes(each.kind)) as (CommittedChange & { before?: T; after?: T })[]
   const ofChangedPeers = <T>(kind: string) =>
     of<T>(kind).map(each => withChangedPeers<T | undefined, T | undefined>(each.before, each.after))
   const intentions = ofChangedPeers<ServiceIntentions>('service-intentions')
   const exports = ofChangedPeers<ExportedServices>('exported-services')
   const imports = of<ImportedServices>('imported-services')
+  const revocations = [formerRevocations(committed, call.unfiltered), call.unfiltered.revocations().value] as const
+  const consent = new ImportChange(imports, call.unfiltered.configEntries('imported-services').value, revocations)
   const peers = of<StoredPeering>('peering').flatMap(({ before, after }) => (before && !after ? before.name : []))
   const tokens = of<AclToken>('token', 'login').flatMap(({ before, after }) => (before ? { before, after } : []))
   const joinTokens = of<JoinToken>('join-token').flatMap(({ before, after }) => (before && !after ? before : []))
@@ -79,7 +82,7 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
   const changesPermissions = tokens.length > 0 || of('policy', 'role').some(each => each.before)
   const view = sharingView(sharingSource(call))
   const settings = changes.map(each => proxiesOfSettings(each, view)).filter(hasProxies)
-  if (!known && !changesPermissions && [deciding, settings, imports, [...peerings], joinTokens].every(each => each.length === 0))
+  if (!known && !changesPermissions && consent.isEmpty && [deciding, settings, [...peerings], joinTokens].every(each => each.length === 0))
     return undefined
 
   const { agent, unfiltered: tables } = call
@@ -94,7 +97,6 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
   const changed = [...changedRules(before, after), ...changedRules(after, before)]
   const revoked = revokedRules(before, after)
 
-  const consent = new ImportChange(imports, tables.configEntries('imported-services').value)
   const called = [...intentions.map(([old, next]) => (old ?? next)!.name), ...(known?.concerned?.services ?? [])]
   const exported = tables.configEntry('exported-services', call.partition).value
   const concerned = unionOf([
@@ -102,7 +104,7 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
       services: [...consent.callers, ...unexported.map(each => each.service), ...ofDeleted, ...(known?.services ?? [])],
       meshGateways:
         exports.length + peers.length > 0 || changed.some(each => !isLocal(each.source)) || known?.concerned?.meshGateways === true,
-      ofImports: imports.length > 0,
+      ofImports: !consent.isEmpty,
     },
     ...called.map(name => proxiesOfName(name, view)),
     ...settings,
@@ -112,7 +114,7 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
   const isCutAtGateways =
     !known?.concerned &&
     !known?.services &&
-    imports.length === 0 &&
+    consent.isEmpty &&
     intentions.length + unexported.length + peers.length > 0 &&
     changed.every(({ service, source }) => source.peer && (peers.includes(source.peer) || !all.isExported(service, source)))
   const narrowed = [
@@ -129,7 +131,7 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
   const mayRestrict = mayRevoke || hasTerms || consent.mayRestrict || settings.length > 0 || replacesKeys || known?.hasClosed
   const masked = isCutAtGateways ? changed.map(({ service, source }) => ({ service, peer: source.peer! })) : undefined
   const restriction = mayRestrict ? { name: nameOfChanges(committed), masked } : undefined
-  const withStopped = revoked.length + unexported.length + peers.length + imports.length > 0
+  const withStopped = revoked.length + unexported.length + peers.length > 0 || !consent.isEmpty
   const { confirmed, unconfirmed, envoys, streams } = hasProxies(concerned)
     ? await confirmRestriction(partsOf(call), { ...concerned, withStopped }, by, call.signal, restriction)
     : { confirmed: 0, unconfirmed: [], envoys: [], streams: [] }
@@ -176,7 +178,11 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
 /** Returns the operation with the services or peers that it has changed, such as `unshare api`. */
 function nameOfChanges(changes: readonly CommittedChange[]): string {
   const named = changes.filter(each => each.kind !== 'exported-services')
-  const names = named.flatMap(({ before, after }) => ((before ?? after) as { name?: string }).name ?? [])
+  const names = named.flatMap(({ kind, before, after }) => {
+    const { name, id } = (before ?? after) as { name?: string; id: string }
+    const revoked = kind === 'revocation' && subjectOf(id)
+    return (revoked ? (revoked.kind === 'share' ? revoked.service : revoked.peer) : name) ?? []
+  })
   return `${currentActor()?.operation} ${listed([...new Set(names)], 3)}`.trim()
 }
 

@@ -1,4 +1,7 @@
 /** Reports the access that restoring a backup reopens or ends, in every partition, and the proxies that do not enforce the restored rules. */
+import { EntrySet } from '../../../mesh/validation/entry-set.ts'
+import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
+import { entrySetOf } from '../../state/catalog/entries/changed-tables.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { adviceOf, type AdviceText, advise } from '../../../lib/text/advice.ts'
 import { listed } from '../../../lib/text/listed.ts'
@@ -53,7 +56,11 @@ function watch(cluster: Cluster, signal: AbortSignal | undefined): () => Promise
     const reports = [...read()].map(async ([partition, after]) => {
       const former = before.get(partition)
       const source = { tables: after.parts.tables, datacenter: cluster.config.datacenter }
-      const effects = await effectsOfRestore([former?.all ?? [], after.all], [(former ?? after).defaultAction, after.defaultAction], source)
+      const effects = await effectsOfRestore(
+        [former?.all ?? new EntrySet([], partition), after.all],
+        [(former ?? after).defaultAction, after.defaultAction],
+        source,
+      )
       const restriction = effects.lost.length > 0 ? { name: 'snapshot restore' } : undefined
       const { confirmed, unconfirmed } = signal
         ? await confirmRestriction(after.parts, allProxies, managementAuthorizer, signal, restriction)
@@ -95,14 +102,17 @@ function partitionsOf(cluster: Cluster): Parts[] {
 }
 
 function stateOf({ tables, acl }: { tables: Tables; acl: Parts['acl'] }) {
-  const entries = tables.configEntries().value.filter(each => restricting.has(each.kind))
+  const entries = tables
+    .configEntries()
+    .value.map(asWritten)
+    .filter(each => restricting.has(each.kind))
   const { domain, certificate = '' } = tables.configEntry('mesh', 'mesh').value?.guests ?? {}
   const files = tables.configEntry('file-system-certificate', certificate).value
   return {
     guestSettings: domain
       ? ['--domain', domain, '--cert-file', ...(files ? [files.certificate, '--key-file', files.privateKey] : [''])]
       : [],
-    all: tables.configEntries().value,
+    all: entrySetOf(tables),
     defaultAction: acl.defaultIntentionPolicy,
     entries: new Map(entries.map(each => [`${each.kind}/${configEntryName(each)}`, each as object])),
   }

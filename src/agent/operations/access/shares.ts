@@ -1,4 +1,14 @@
 /** The operations `share` and `unshare`. Each stores its change, and returns its differences, its warnings and its access report. */
+import { withChanges } from '../../../mesh/access/entry-changes.ts'
+import { enforcedEntries } from '../../../mesh/authorization/enforced-entries.ts'
+import { staysClosedNotes } from '../../../mesh/access/revocation-text.ts'
+import { shareCall } from '../../../mesh/access/revoked-shares.ts'
+import { WrittenAccess } from '../../../mesh/access/written-access.ts'
+import type { PeerCaller } from '../../../mesh/sharing/shares.ts'
+import { openInPeers, stillRouted } from '../../mesh/sharing/unshare-local.ts'
+import { storedEntriesOf, writeOf } from '../../state/catalog/entries/changed-tables.ts'
+import { observedServices } from '../../state/catalog/observed-services.ts'
+import { previewAccess } from './preview.ts'
 import { addWarnings, advised, isthmus } from '../../../lib/text/advice.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
@@ -11,20 +21,19 @@ import { resumeAdvice, suspensionText, type Suspension } from '../../../mesh/sha
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import type { ShareRequest, ShareResult, UnshareRequest } from '../../../wire/sharing/shares.ts'
 import { refineActor } from '../../lib/actor.ts'
-import type { ShareChange } from '../../state/catalog/entries/config-entries.ts'
+import type { ShareChange } from '../../state/catalog/entries/item-writer.ts'
 import { appRows } from '../../mesh/sharing/apps.ts'
 import { reportAccess } from './report.ts'
 import { guestUrl } from '../../state/catalog/guest-urls.ts'
 import { shareNotes } from '../../mesh/sharing/share-notes.ts'
-import { callerOf, distinct } from '../../mesh/sharing/share-request.ts'
+import { anyCallerOf, distinct } from '../../mesh/sharing/share-request.ts'
 import { sourceWithProxies, forgedPartnerNotes, permitOf, sharingParts, sharingSource, viewerOf } from './sharing-source.ts'
 import { type Share, shareServices } from '../../mesh/sharing/share.ts'
 import { stillPassing, unshareServices } from '../../mesh/sharing/unshare.ts'
 import { liftRevocations } from '../../mesh/sharing/lift.ts'
 import { demandPreviewedRemoval } from '../../mesh/sharing/previewed.ts'
 import { suspensionStatement } from '../../mesh/sharing/share-diff.ts'
-import { sharingView, storedEntries } from '../../mesh/sharing/sharing-view.ts'
-import { EntrySet } from '../../../mesh/validation/entry-set.ts'
+import { sharingView } from '../../mesh/sharing/sharing-view.ts'
 import { droppedFieldNotes } from '../../../mesh/validation/dropped-fields.ts'
 import type { AccessRequest } from './request.ts'
 
@@ -45,22 +54,19 @@ export async function share(call: AccessRequest, request: Share): Promise<{ resu
     ...(shared.replacesTerms && { ReplacesTerms: true }),
   }
   // After a dry run, the warnings must be about the entries as they would be.
-  const stored = storedEntries(call.unfiltered)
-  const written = new EntrySet(
-    [...changes.map(each => each.after), ...call.unfiltered.configEntries('sameness-group').value],
-    call.partition,
-  )
-  const view = sharingView(
-    await sourceWithProxies(call, services),
-    (kind, name) => (dryRun && written.get(kind, name)) || stored(kind, name),
-  )
-  addWarnings(result, ...shared.notes, ...shareNotes(shared, view, call.agent.tables))
+  const { unfiltered: tables, partition } = call
+  const named = services.flatMap(service => callers.map(each => shareCall(service, each)))
+  const revocations = tables.revocations().value.lifting(dryRun ? named : [])
+  const written = withChanges(storedEntriesOf(tables, call.agent.config.datacenter), dryRun ? changes.map(each => writeOf(each.after)) : [])
+  const view = sharingView(await sourceWithProxies(call, services), dryRun ? enforcedEntries(written, revocations) : undefined)
+  const closed = new WrittenAccess(written).revokedWithin(revocations, named)
+  addWarnings(result, ...staysClosedNotes(closed, partition), ...shared.notes, ...shareNotes(shared, view, call.agent.tables))
   result.Warnings.push(...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
       addWarnings(
         result,
-        advised`this share has only the terms of this command: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`,
+        advised`this share does not follow Kubernetes resources: ${suspensionText(suspension)}; ${resumeAdvice(suspension)}`,
       )
   const URLs = distinct(callers.map(each => each.peer)).flatMap(peer =>
     services.flatMap(each => guestUrl(each, peer, call.unfiltered) ?? []),
@@ -96,22 +102,36 @@ function demandIntentions({ caller }: AccessRequest, suspensions: readonly Suspe
 
 async function lift(call: AccessRequest, request: UnshareRequest): Promise<ShareResult> {
   refineActor({ operation: 'unshare lift' })
-  const lifted = await liftRevocations(request, sharingParts(call), permitOf(call))
-  const result: ShareResult = { ...diffed(lifted.differences), Warnings: [], Access: await reportAccess(call) }
-  addWarnings(result, ...lifted.notes)
+  const { differences: changes, calls, edit, notes } = await liftRevocations(request, sharingParts(call), permitOf(call))
+  const revocations = call.unfiltered.revocations().value.lifting(calls)
+  const Access = await (request.dryRun
+    ? previewAccess(
+        call,
+        edit.changes.map(each => writeOf(each.after)),
+        revocations,
+      )
+    : reportAccess(call))
+  const closed = new WrittenAccess(storedEntriesOf(call.unfiltered, call.agent.config.datacenter)).revokedWithin(revocations, calls)
+  const result: ShareResult = { ...diffed(changes), Warnings: [], Access }
+  addWarnings(result, ...staysClosedNotes(closed, call.partition), ...notes)
   return result
 }
 
 export async function unshare(call: AccessRequest, given: UnshareRequest): Promise<ShareResult> {
   if (given.lift) return lift(call, given)
   const { services, callers, peers, dryRun, previewed } = given
+  const named = callers.map(each => anyCallerOf(each, call.partition))
+  const local = { services, callers: named.filter(each => !each.peer) }
+  const context = { defaultAction: call.agent.acl.defaultIntentionPolicy, observed: observedServices(call.unfiltered) }
   const request = {
     services,
-    callers: [...callers.map(callerOf), ...peers.map(peer => ({ name: '', peer: nameKey(peer) }))],
+    callers: [...(named.filter(each => each.peer) as PeerCaller[]), ...peers.map(peer => ({ name: '', peer: nameKey(peer) }))],
+    localCallers: local.callers,
+    context,
     isDryRun: dryRun,
     review: previewed && ((changes: Difference[]) => demandPreviewedRemoval(previewed, changes)),
   }
-  if (services.length + request.callers.length === 0) throw new MeshError('bad-request', 'name a service, a caller or a peer')
+  if (services.length + named.length + peers.length === 0) throw new MeshError('bad-request', 'name a service, a caller or a peer')
   const apps = () => appRows(sharingView(sharingSource(call)), viewerOf(call))
   const sharedApps = new Set(apps().flatMap(each => (each.IsShared ? each.Name : [])))
   const revoked = await unshareServices(request, sharingParts(call), permitOf(call))
@@ -127,10 +147,14 @@ export async function unshare(call: AccessRequest, given: UnshareRequest): Promi
   if (unshared.length > 0) result.UnsharedApps = unshared.map(({ Name, Node }) => ({ Name, Node }))
   // Report access even if nothing changed: the operator may have mistyped a name, or be repeating a revocation that was not confirmed.
   const concerned = result.Diff.length === 0 && { concerned: { services: services.length > 0 ? services : ['*'], meshGateways: true } }
-  const Access = (await reportAccess(call, { ...concerned, peers: request.callers.map(each => each.peer) }))!
-  const passing = stillPassing(request, sharingView(sharingSource(call)))
-  if (passing.length === 0) return { ...result, Access }
-  return { ...result, IsStillOpen: true, Access: { ...Access, IsEnforced: false, Open: [...passing, ...Access.Open] } }
+  const report = (await reportAccess(call, { ...concerned, peers: request.callers.map(each => each.peer) }))!
+  const view = sharingView(sharingSource(call))
+  const passing = [...stillPassing(request, view), ...stillRouted(local, view, context)]
+  const Access = {
+    ...report,
+    Open: [...passing, ...report.Open, ...(viewerOf(call).allows('peering', 'read') ? openInPeers(local, view) : [])],
+  }
+  return passing.length === 0 ? { ...result, Access } : { ...result, IsStillOpen: true, Access: { ...Access, IsEnforced: false } }
 }
 
 function entryWarnings(call: AccessRequest, changes: readonly ShareChange[]): string[] {

@@ -1,5 +1,8 @@
 /** Gives a request the sharing functions' view of the cluster, limited by its token. */
-import { subjectOf } from '../../../mesh/apply/history.ts'
+import { compareText } from '../../../lib/collections/order.ts'
+import { Revocations } from '../../../mesh/revocation/revocations.ts'
+import { revocationRow, type RevocationRow } from '../../../wire/sharing/revocations.ts'
+import { historyId, subjectOf } from '../../../mesh/apply/history.ts'
 import { writePermissions } from '../../../mesh/acl/entry-permissions.ts'
 import type { ShareEntry } from '../../../mesh/sharing/shares.ts'
 import { proxyKey } from '../../../wire/proxies/traffic-report.ts'
@@ -79,4 +82,16 @@ export async function forgedPartnerNotes(call: Reading, names: readonly string[]
 export function mayReadHistory(by: Authorizer, id: string): boolean {
   const { kind, service } = subjectOf(id)
   return kind === 'import' ? by.allows('mesh', 'read') : by.allows('intention', 'read', service)
+}
+
+export function readableRevocations(call: Reading): Revocations {
+  const [by, stored] = [viewerOf(call), call.unfiltered.revocations().value]
+  const readable = stored.all.filter(({ kind, service, peer }) => mayReadHistory(by, historyId(kind, service, peer)))
+  return readable.length === stored.all.length ? stored : new Revocations(readable)
+}
+
+/** Lists the revocations that the client may read. Of several for the same calls, the latest is listed. */
+export function listRevocations(call: Reading): RevocationRow[] {
+  const rows = readableRevocations(call).all.map(each => revocationRow(each, call.unfiltered.partitionName))
+  return [...new Map(rows.map(each => [each.Text, each])).values()].sort((a, b) => compareText(a.Text, b.Text))
 }

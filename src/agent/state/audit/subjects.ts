@@ -2,6 +2,8 @@
  * Lists which stored records are audited, and how. A write is not audited if the row's `value` function returns the same result before and
  * after it. Secrets in that result are hidden later (redact.ts).
  */
+import type { Revocation } from '../../../mesh/revocation/revocation.ts'
+import { revokedCallsText } from '../../../mesh/access/revocation-text.ts'
 import { hash } from 'node:crypto'
 import { isObject, wireName } from '../../../lib/shape.ts'
 import { fingerprintOf } from '../../../lib/tls/fingerprint.ts'
@@ -12,7 +14,7 @@ import type { Guest } from '../../../mesh/peering/guest.ts'
 import { callerText } from '../../../mesh/access/access-text.ts'
 import { isInAuditMode } from '../../../mesh/authorization/intention-sources.ts'
 import { ServiceIntentions } from '../../../mesh/config/intention-entry.ts'
-import { isRevocation } from '../../../mesh/sharing/share-state.ts'
+import { isStrictDenial } from '../../../mesh/sharing/share-state.ts'
 
 export type Stored = Record<string, unknown>
 
@@ -46,6 +48,14 @@ export const subjects: readonly Subject[] = [
     group: configGroups[kind] ?? 'config',
     value: configEntry,
   })),
+  {
+    prefix: keys.history(''),
+    kind: 'revocation',
+    group: 'revocations',
+    applies: ({ revocations }) => revocations !== undefined,
+    isDeleted: ({ revocations = [] }) => (revocations as Revocation[]).length === 0,
+    value: ({ revocations }) => ({ Revoked: [...new Set((revocations as Revocation[]).map(revokedCallsText))] }),
+  },
   { prefix: keys.suspension(''), kind: 'suspension', group: 'exports', value: only('services', 'since') },
   { prefix: 'drain/', kind: 'drain', group: 'cluster', value: ({ services = ['*'] }) => ({ Services: services }) },
   {
@@ -122,9 +132,9 @@ export const subjects: readonly Subject[] = [
 
 function configEntry(stored: Stored): object {
   const { Kind: _kind, Name: _name, ...entry }: Stored = { ...encodeConfigEntry(stored as ConfigEntry) }
-  // In audit mode, a revocation differs from a denial, although the API shows both alike.
+  // In audit mode, a strict denial differs from an ordinary one, although the API shows both alike.
   const intentions = stored as ServiceIntentions
-  const revoked = intentions.kind === 'service-intentions' && isInAuditMode(intentions) ? intentions.sources.filter(isRevocation) : []
+  const revoked = intentions.kind === 'service-intentions' && isInAuditMode(intentions) ? intentions.sources.filter(isStrictDenial) : []
   return revoked.length > 0 ? { ...entry, Revoked: revoked.map(callerText) } : entry
 }
 

@@ -5,6 +5,9 @@
  * A restore takes many transactions. A marker record exists from before the first until after the last, and the archive stays on disk
  * meanwhile, so that the next start can complete the restore after a crash.
  */
+import type { History } from '../../../mesh/apply/history.ts'
+import { hasOlderRevocations, withMigratedRevocations } from '../catalog/revocation-migration.ts'
+import { parseRecord } from '../store/large-records.ts'
 import { createHash, type Hash } from 'node:crypto'
 import { dirname } from 'node:path'
 import type { Readable } from 'node:stream'
@@ -30,7 +33,7 @@ import { keys } from '../catalog/keys.ts'
 import { migrations } from '../catalog/open-store.ts'
 import { PendingRestore } from './pending-restore.ts'
 import { saveReplacedState } from './replaced-state.ts'
-import { clusterOf, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
+import { clusterOf, isHistory, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
 import { byKey, isEntryOrHistory, restoreWrites } from './restore-writes.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
@@ -52,6 +55,7 @@ export interface BackupOptions {
   prepareRestore: (local: readonly Saved[]) => () => Promise<void>
   /** The data migrations. Default: the migrations of this build. */
   migrations?: readonly Migration[] | undefined
+  hasOlderServers?: (() => boolean) | undefined
   /** Called after a rotation of the cluster key, to reseal the files beside the store. */
   onNewKey: () => void
 }
@@ -232,8 +236,14 @@ export class Backup {
       const meta = await unpack(digested(archive, digest, chunks), chunk => state.push(chunk), maxUnpackedBytes)
       store.readKeysAgain()
       const hasKey = provesKey(digest.digest())
-      const { saved, closed, strippedBy } = await openState(await this.#inPresentFormat(state.end(), meta), store.seal, store.secretsOf)
-      await tryOut(saved)
+      const {
+        saved: opened,
+        closed,
+        strippedBy,
+      } = await openState(await this.#inPresentFormat(state.end(), meta), store.seal, store.secretsOf)
+      await tryOut(opened)
+      const saved = withMigratedRevocations(opened, this.#options.datacenter)
+      this.#refuseBesideOlderServers(saved)
       const finish = this.#options.prepareRestore(await filterInSlices(saved, ({ key }) => isLocal(key)))
       const backupIndex = savedIndex(meta)
       const startedMs = resumedMs ?? clock.nowMs()
@@ -295,6 +305,14 @@ export class Backup {
     const key = keys.caConfiguration()
     const [own, ofBackup] = [await store.get(key), saved.find(each => each.key === key)]
     return clusterOf(own) === clusterOf(ofBackup) && backupIndex <= store.revision
+  }
+
+  /** Servers of 0.6.0 would enforce neither the present revocations nor those of the archive against the restored entries. */
+  #refuseBesideOlderServers(saved: readonly Saved[]): void {
+    const { tables, hasOlderServers } = this.#options
+    const isRevoking = ({ key, value }: Saved) => isHistory(key) && (parseRecord(value) as History).revocations?.length
+    if (hasOlderServers?.() && (hasOlderRevocations(tables) || saved.some(isRevoking)))
+      throw refuseState('it could reopen revoked calls while servers of release 0.6.0 may still run; upgrade them, and wait two minutes')
   }
 
   #inPresentFormat(saved: readonly Saved[], meta: Buffer): Promise<Saved[]> {

@@ -1,115 +1,99 @@
-/** Edits the config entries of a backup so that they open no call that the restoring cluster has revoked (mesh/access/keep-closed.ts). */
+/** Keeps a restore from opening calls that the restoring cluster has closed, and names the calls that stay closed. */
 import { type AdviceText, advised, isthmus } from '../../../lib/text/advice.ts'
-import { type ClosedCall, closedCallText, keepClosed, liftCommand } from '../../../mesh/access/keep-closed.ts'
-import { type Change, type Entries, entriesIn, type Mark, revocationsIn, withChanges } from '../../../mesh/access/revocations.ts'
-import type { History } from '../../../mesh/apply/history.ts'
-import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
+import { entriesIn } from '../../../mesh/access/entry-changes.ts'
+import { afterEvent, emptyHistory, type History, restoredHistory, revisedEvents } from '../../../mesh/apply/history.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
-import { remainingText, requestTermsOf } from '../../../mesh/sharing/shares.ts'
-import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
+import type { TrustBundle } from '../../../mesh/peering/peering.ts'
+import { revocationsOf } from '../../../mesh/revocation/closed-calls.ts'
+import { callKey, type Revocation } from '../../../mesh/revocation/revocation.ts'
+import { callText, liftCommand } from '../../../mesh/access/revocation-text.ts'
+import { Revocations } from '../../../mesh/revocation/revocations.ts'
+import { WrittenAccess } from '../../../mesh/access/written-access.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { keys } from '../catalog/keys.ts'
-import type { TrustBundle } from '../../../mesh/peering/peering.ts'
-import { parseRecord } from '../store/large-records.ts'
-import { keyInPartition, placeOf, storedKey } from '../store/partition-store.ts'
-
-interface Stored {
-  key: string
-  value: Uint8Array
-}
+import { byPartition, keyIn, recordsUnder } from '../catalog/revocation-migration.ts'
+import type { StoredValue } from '../store/migration.ts'
+import { keyInPartition } from '../store/partition-store.ts'
 
 interface Restore {
-  present: readonly Stored[]
-  saved: readonly Stored[]
+  present: readonly StoredValue[]
+  saved: readonly StoredValue[]
   replaces: (key: string) => boolean
   datacenter: string
 }
 
 export interface KeptRevocations {
-  /** The entries that replace those of the archive, by stored key. An entry that must not exist is undefined. */
-  entries: Map<string, ConfigEntry | undefined>
+  /** The histories that replace those of the archive, by stored key. */
+  histories: Map<string, History>
   notes: AdviceText[]
 }
 
 const maxNamed = 50
 
 /** Selects the records that `keptRevocations` reads. */
-export function decidesRevocations({ key }: Stored): boolean {
+export function decidesRevocations({ key }: StoredValue): boolean {
   return /^(?:config|history|trust-bundle|partitions)\//.test(keyInPartition(key))
 }
 
 export function keptRevocations(restore: Restore): KeptRevocations {
-  const partitionOf = ({ key }: Stored) => placeOf(key)?.partition ?? defaultPartition
-  const [present, saved] = [Map.groupBy(restore.present, partitionOf), Map.groupBy(restore.saved, partitionOf)]
-  const remains = (partition: string) =>
-    partition === defaultPartition || restore.saved.some(({ key }) => key === keys.partition(partition))
-  const kept: KeptRevocations = { entries: new Map(), notes: [] }
-  for (const [partition, records] of present) {
-    if (!remains(partition)) continue
-    const { edited, notes } = inPartition(partition, { ...restore, present: records, saved: saved.get(partition) ?? [] })
-    for (const { kind, name, entry } of edited) {
-      const key = keys.configEntry(kind, name)
-      kept.entries.set(partition === defaultPartition ? key : storedKey(partition, key), entry)
-    }
+  const saved = byPartition(restore.saved)
+  const kept: KeptRevocations = { histories: new Map(), notes: [] }
+  for (const [partition, present] of byPartition(restore.present)) {
+    const { histories, notes } = inPartition(partition, { ...restore, present, saved: saved.get(partition) ?? [] })
+    for (const [key, history] of histories) if (!restore.replaces(key)) kept.histories.set(key, history)
     kept.notes.push(...notes)
   }
-  const omitted = kept.notes.splice(maxNamed).length
-  if (omitted > 0) kept.notes.push(advised`Stays closed: ${String(omitted)} more calls. To see their revocations: ${isthmus`audit`}`)
+  if (kept.notes.splice(maxNamed).length > 0)
+    kept.notes.push(advised`Stays closed: more calls. "${isthmus`share`}" and "${isthmus`import`}" list the revocations.`)
   return kept
 }
 
-function inPartition(partition: string, restore: Restore): { edited: Change[]; notes: AdviceText[] } {
-  const set = new EntrySet(recordsUnder<ConfigEntry>('config/', restore.present).values(), partition)
-  const before = entriesIn(set, restore.datacenter)
-  const given = changedEntries(restore)
-  const revocations = new Map([
-    ...revocationsIn(recordsUnder<History>(keys.history(''), restore.present).values()),
-    ...otherPartners(restore),
-  ])
-  const { changes, calls } = keepClosed(before, given, revocations)
-  const backup = withChanges(before, given)
-  return {
-    edited: changes.filter((each, at) => each !== given[at]),
-    notes: [...new Map(calls.map(call => [closedCallText(call), call])).values()].map(call => noteOf(call, backup)),
+function inPartition(partition: string, restore: Restore): KeptRevocations {
+  const [present, saved] = [restore.present, restore.saved].map(each => recordsUnder<History>(keys.history(''), each)) as [
+    Map<string, History>,
+    Map<string, History>,
+  ]
+  const histories = new Map(Array.from(present, ([key, history]) => [key, restoredHistory(history, saved.get(key))]))
+  const accessIn = (records: readonly StoredValue[]) =>
+    new WrittenAccess(entriesIn(new EntrySet(recordsUnder<ConfigEntry>('config/', records).values(), partition), restore.datacenter))
+  const revocationsIn = (all: Map<string, History>) => new Revocations([...all.values()].flatMap(each => each.revocations ?? []))
+  const [backup, own] = [accessIn(restore.saved), revocationsIn(present)]
+  const added = reusedNames(restore).flatMap(peer => gainedBy(peer, { present: accessIn(restore.present), backup, revocations: own }))
+  for (const event of revisedEvents({ added, removed: [] })) {
+    const key = keyIn(partition, keys.history(event.id))
+    histories.set(key, afterEvent(histories.get(key) ?? saved.get(key) ?? emptyHistory(event.id), event))
   }
+  const flag = partition === defaultPartition ? [] : ['--partition', partition]
+  const ofBackup = revocationsIn(saved)
+  const notes = backup
+    .revokedGrants(new Revocations([...own.all, ...added]))
+    .filter(call => !ofBackup.closing(call))
+    .take(maxNamed + 1)
+    .map(call => advised`Stays closed: ${callText(call)}. To reopen it: ${liftCommand(call, partition, flag)}`)
+  return { histories, notes: notes.toArray() }
 }
 
-function recordsUnder<T>(prefix: string, records: readonly Stored[]): Map<string, T> {
-  return new Map(records.flatMap(({ key, value }) => (keyInPartition(key).startsWith(prefix) ? [[key, parseRecord(value) as T]] : [])))
-}
-
-function changedEntries({ present, saved, replaces }: Restore): Change[] {
-  const [before, after] = [recordsUnder<ConfigEntry>('config/', present), recordsUnder<ConfigEntry>('config/', saved)]
-  return [...new Map([...before, ...after])]
-    .filter(([key]) => replaces(key))
-    .map(([key, entry]) => ({ kind: entry.kind, name: configEntryName(entry), entry: after.get(key) }))
-}
-
-/** Returns marks for the names that another partner has now. The access of the backup was not meant for it. */
-function otherPartners({ present, saved, replaces }: Restore): [peer: string, marks: Mark[]][] {
+/** Lists the names that another partner has now. */
+function reusedNames({ present, saved, replaces }: Restore): string[] {
   const former = recordsUnder<TrustBundle>(keys.trustBundle(''), saved)
   return [...recordsUnder<TrustBundle>(keys.trustBundle(''), present)]
     .filter(([key, { trustDomain }]) => !replaces(key) && former.has(key) && former.get(key)!.trustDomain !== trustDomain)
-    .map(([, { peer }]) => [peer, (['share', 'import'] as const).map(kind => ({ kind, service: '*', peer, caller: '*', isRevoked: true }))])
+    .map(([, { peer }]) => peer)
 }
 
-function noteOf(call: ClosedCall, backup: Entries): AdviceText {
-  const { partition } = backup
-  const flag = partition === defaultPartition ? [] : ['--partition', partition]
-  const [text, { kind, service, peer, caller }] = [`Stays closed: ${closedCallText(call)}.`, call]
-  const sources = kind === 'share' && peer ? sourcesFrom(backup.get('service-intentions', service), { peer }) : []
-  const source = sources.find(each => each.name === caller)
-  const terms = source && !source.limits && requestTermsOf(source)
-  if (!terms) {
-    const verb = kind === 'import' ? 'To reopen it' : 'To reopen it, run this, and repeat the restore'
-    return advised`${text} ${verb}: ${liftCommand(call, partition, flag)}`
-  }
-  const flags = [
-    ...terms.paths.flatMap(path => ['--path', path]),
-    ...terms.methods.flatMap(method => ['--method', method]),
-    ...(source.expiresAt ? ['--for', remainingText(source, Date.now())] : []),
-    ...flag,
-  ]
-  return advised`${text} To reopen it: ${isthmus`share ${service} --with ${`${caller}@${peer}`} ${flags}`}`
+/** Revokes the calls that only the backup allows for a reused name, because that access was not meant for the present partner. */
+function gainedBy(
+  peer: string,
+  { present, backup, revocations }: Record<'present' | 'backup', WrittenAccess> & { revocations: Revocations },
+): Revocation[] {
+  const services = [...new Set([...present.services, ...backup.services])]
+  const lifted = (kind: 'share' | 'import') => revocations.ofPeer(kind, peer).flatMap(each => [each, ...(each.except ?? [])])
+  const shared = services.flatMap(service => [present, backup].flatMap(each => each.sharedCalls(service, peer, lifted('share'))))
+  const imported = backup.importedCalls(peer, present.importedCalls(peer, lifted('import')))
+  return [shared, imported].flatMap(all => {
+    const calls = [...new Map(all.map(each => [callKey(each), each])).values()].filter(each => !revocations.closing(each))
+    const open = calls.filter(each => present.allows(each))
+    return revocationsOf({ closed: calls.filter(each => backup.allows(each) && !present.allows(each)), open })
+  })
 }

@@ -1,9 +1,7 @@
 /** Computes the writes of a restore, by which the present records become those that its plan takes from the archive. */
 import type { AdviceText } from '../../../lib/text/advice.ts'
 import { filterInSlices, forEachInSlices, mapInSlices } from '../../../lib/time/slices.ts'
-import { type History, restoredHistory } from '../../../mesh/apply/history.ts'
 import { keys } from '../catalog/keys.ts'
-import { parseRecord } from '../store/large-records.ts'
 import { keyInPartition } from '../store/partition-store.ts'
 import type { Entry, KeyOp } from '../store/store.ts'
 import { addAddressGaps } from './address-gap.ts'
@@ -40,18 +38,9 @@ export async function restoreWrites({
   const wanted = new Map<string, Buffer>()
   await forEachInSlices(saved, ({ key, value }) => (isHistory(key) || (replaces(key) && takes(key))) && wanted.set(key, value))
   if (isTakeover) addAddressGaps(wanted)
-  await forEachInSlices(present.values(), ({ key, value }) => {
-    if (!isHistory(key) || replaces(key)) return
-    const former = inArchive.get(key)
-    const merged = restoredHistory(parseRecord(value) as History, former && (parseRecord(former.value) as History))
-    wanted.set(key, Buffer.from(JSON.stringify(merged)))
-  })
   const [own, ofBackup] = [await filterInSlices(present.values(), decidesRevocations), await filterInSlices(saved, decidesRevocations)]
   const kept = keptRevocations({ present: own, saved: ofBackup, replaces, datacenter })
-  for (const [key, entry] of kept.entries) {
-    if (entry) wanted.set(key, Buffer.from(JSON.stringify(entry)))
-    else wanted.delete(key)
-  }
+  for (const [key, history] of kept.histories) wanted.set(key, Buffer.from(JSON.stringify(history)))
   const notes = [...kept.notes]
   const ofApps = new Map<string, KeyOp[]>()
   for (const { records, together, note } of await mapInSlices(present.keys(), key => restoredApp(key, present, inArchive))) {
@@ -62,7 +51,7 @@ export async function restoreWrites({
     if (note) notes.push(note)
   }
   const [ofCa, ofPartitions, ofMode, closing, others]: [KeyOp[], KeyOp[], KeyOp[], KeyOp[], KeyOp[]] = [[], [], [], [], []]
-  const opsForRest = (key: string) => ofApps.get(key) ?? (kept.entries.has(key) ? closing : others)
+  const opsForRest = (key: string) => ofApps.get(key) ?? (isHistory(key) ? closing : others)
   const opsFor = (key: string) => (isCa(key) ? ofCa : isPartition(key) ? ofPartitions : key === keys.aclMode() ? ofMode : opsForRest(key))
   await forEachInSlices(present.keys(), key => {
     if (!wanted.has(key) && replaces(key)) opsFor(key).push({ op: 'delete', key })
@@ -71,7 +60,7 @@ export async function restoreWrites({
     if (!value.equals(present.get(key)?.value ?? Buffer.alloc(0)))
       opsFor(key).push({ op: 'put', key, value: withoutImportDigest(key, value) })
   })
-  // The denials of revoked calls precede the wildcards that would admit them.
+  // The revocations precede the entries that grant their calls.
   return { ofCa, ofPartitions, ofMode, steps: [closing, ...new Set(ofApps.values()), others], notes }
 }
 

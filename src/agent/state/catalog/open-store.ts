@@ -36,7 +36,8 @@ export const migrations: readonly Migration[] = [
   // An imported service without keys is called through its gateways, until the peer sends it again.
   { format: 10, about: "keys of peers' instances, and sameness groups", entry: entry => entry },
   { format: 11, about: "the clusters behind peers' names, and the causes of checks", entry: migrateCheck },
-  { format: 12, about: "a new cluster's DNS on loopback", entry: entry => entry },
+  // The revocations are migrated by revocation-migration.ts.
+  { format: 12, about: "a new cluster's DNS on loopback, and revocations without denials", entry: entry => entry },
 ]
 
 export function openStore(options: Omit<EmbeddedStoreOptions, 'migrations' | 'floors'>): Promise<Store> {

@@ -2,6 +2,7 @@
  * Opens a server's store, which is either local or shared with other servers. Also creates the tables (the in-memory copy of the stored
  * data) and the components that write to the store.
  */
+import { migrateRevocations } from '../../state/catalog/revocation-migration.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import type { Closing } from '../../../lib/closing.ts'
 import { MeshError } from '../../../lib/errors.ts'
@@ -126,6 +127,9 @@ export async function openData(given: AgentConfig, options: DataOptions, closing
   await presence?.show()
   const shared = isAlone ? undefined : closing.keep(new ProxySightings({ servers, table: sightings, store, clock, logger }))
   const leaderStore = elected.store
+  const hasOlderServers = () => sharedStore?.format.isBehind === true
+  const migrateRelated = () => migrateRevocations(store, tables, datacenter)
+  if (!hasOlderServers()) await migrateRelated()
   return {
     security,
     store,
@@ -136,7 +140,8 @@ export async function openData(given: AgentConfig, options: DataOptions, closing
     elected,
     leaderStore,
     servers,
-    formatChange: sharedStore && new FormatChange({ format: sharedStore.format, servers, clock, logger }),
+    formatChange: sharedStore && new FormatChange({ format: sharedStore.format, servers, migrateRelated, clock, logger }),
+    hasOlderServers,
     autopilot: new Autopilot({ store, tables, table: autopilotTable }),
     /** Updates this server's record, and publishes it to the other servers. */
     showOwn: async (change: Partial<Pick<ServerRecord, 'grpcTlsPort' | 'nodePort' | 'meta'>>) => {
@@ -145,7 +150,7 @@ export async function openData(given: AgentConfig, options: DataOptions, closing
     },
     shared,
     recordsOf: (ofPartition: Tables) => privateTables.get(ofPartition)!,
-    ...openWriters(config, { store, leaderStore, tables, shared, clock, logger }, closing),
+    ...openWriters(config, { store, leaderStore, tables, shared, hasOlderServers, clock, logger }, closing),
   }
 }
 
@@ -154,13 +159,15 @@ export interface WriterOptions {
   leaderStore: Store
   tables: Tables
   shared: ProxySightings | undefined
+  /** Returns true while servers of the previous release may use the store. */
+  hasOlderServers: () => boolean
   clock: Clock
   logger: Logger
 }
 
 /** Creates the components that write to the store of one partition. */
 export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, options: WriterOptions, closing: Closing) {
-  const { store, leaderStore, tables, shared, clock, logger } = options
+  const { store, leaderStore, tables, shared, hasOlderServers, clock, logger } = options
   const catalog = new Catalog({ store, tables, datacenter })
   const lost = new LostProxies(store)
   return {
@@ -174,7 +181,7 @@ export function openWriters({ datacenter, sessionTtlMinMs }: AgentConfig, option
     drains: new Drains(store, tables),
     audit: new AuditLog(store),
     proxyNodes: closing.keep(new ProxyNodes({ tables, catalog, lost, shared, clock, logger })),
-    configEntries: new ConfigEntries({ store, tables, datacenter }),
+    configEntries: new ConfigEntries({ store, tables, datacenter, hasOlderServers }),
     kv: new KvStore({ store, tables }),
     sessions: closing.keep(new Sessions({ store, leaderStore, tables, clock, logger, minTtlMs: sessionTtlMinMs })),
     transactions: new Transactions({ store, tables, datacenter }),

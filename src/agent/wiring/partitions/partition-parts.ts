@@ -33,7 +33,7 @@ export interface WiredPartition {
 }
 
 /** The components that all partitions share. */
-export interface ClusterParts extends Pick<WriterOptions, 'shared'>, Pick<TrafficOptions, 'writes' | 'health'> {
+export interface ClusterParts extends Pick<WriterOptions, 'shared' | 'hasOlderServers'>, Pick<TrafficOptions, 'writes' | 'health'> {
   config: AgentConfig
   parts: ServerParts
   store: Store
@@ -45,7 +45,7 @@ export interface ClusterParts extends Pick<WriterOptions, 'shared'>, Pick<Traffi
 }
 
 export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Closing): WiredPartition {
-  const { config, shared, writes, health, clock } = cluster
+  const { config, shared, hasOlderServers, writes, health, clock } = cluster
   const { ca, servers, partitions, defaultToken, acl: ofCluster } = cluster.parts
   const { datacenter, defaultIntentionPolicy } = config
   const partition = tables.partitionName
@@ -53,7 +53,7 @@ export function wirePartition(cluster: ClusterParts, tables: Tables, closing: Cl
   const within = (engine: Store) => new PartitionStore(engine, partition, () => tables.existsSince)
   const [store, leaderStore] = [within(cluster.store), within(cluster.leaderStore)]
   const { records, members } = cluster.recordsOf(tables)
-  const writers = openWriters(config, { store, leaderStore, tables, shared, clock, logger }, closing)
+  const writers = openWriters(config, { store, leaderStore, tables, shared, hasOlderServers, clock, logger }, closing)
   const { catalog } = writers
 
   const forAcl = { store, leaderStore, tables, records, isLeading: () => servers.isLeading, hasOtherServers: !servers.isAlone }

@@ -11,7 +11,7 @@ import { importCalls } from '../../../mesh/explain/import-cases.ts'
 import { affectedNames, gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../../mesh/explain/what-if.ts'
 import { routingText, type Outcome } from '../../../mesh/explain/outcome.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
-import { agentEntries, agentRevocations, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
+import { agentEntries, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
 import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { field } from '../../../lib/text/field.ts'
@@ -37,15 +37,14 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const client = partition === undefined ? given : given.inPartition(partition)
     const changes = files.map(({ document, file }) => changeOf(document, file, partition))
     const [write, remove] = [changes.flatMap(each => each.write), changes.flatMap(each => each.remove)]
-    const { entries: stored, context: cluster, services } = await agentEntries(client, await gatewayEntries(client))
+    const { entries: stored, context: cluster, services, lacksRevocations } = await agentEntries(client, await gatewayEntries(client))
     const entries = stored.inPartition(partition)
-    const revocations = await agentRevocations(client)
-    const { after, notes } = previewWrite(entries, { write, remove, datacenter: cluster.datacenter, revocations: revocations ?? new Map() })
+    const { after, notes } = previewWrite(entries, { write, remove, datacenter: cluster.datacenter })
     const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
     const registered = needsMesh ? await registeredServices(client) : undefined
     const found = await runInSlices(whatIf(entries, after, services, { ...cluster, registered }, scopeOf(entries, after, services)))
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
-    if (!revocations) notes.push('revocations were ignored, because this token lacks mesh:read or peering:read')
+    if (lacksRevocations) notes.push('revocations were ignored, because this token lacks mesh:read')
     const warnings = [...notes, ...restrictionWarnings(entries, after)]
     const isInconclusive = found.changed.length === 0 && gapsOf(found).length > 0
     if (format === 'json') {

@@ -8,20 +8,37 @@ import { visible } from '../../../lib/text/escaped-text.ts'
 import { listed } from '../../../lib/text/listed.ts'
 import { nearName } from '../../../lib/text/near-name.ts'
 import { pagesText } from '../../../mesh/match/allowed-origin.ts'
-import { coversService } from '../../../mesh/names/imported-hosts.ts'
+import { coversService, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { importsPath, type ImportRow, isShared } from '../../../wire/sharing/imports.ts'
 import { checkFormat, say, table, type AgentCall } from '../../command.ts'
 import { printNotes } from '../../known-names.ts'
+import { printRevocations } from './revocation-list.ts'
 
 export const shareTexts = { expired: 'expired', withdrawn: 'withdrawn', none: 'not shared', unknown: 'unknown' } as const
 
-export async function listImports({ client, flags, args, context, sameAgent }: AgentCall<{ format: string }>): Promise<void> {
-  const all = await doing('listing imports', client.json('GET', importsPath))
-  const wanted = args.flatMap(each => each.split(',')).map(each => nameKey(each).split('@'))
-  const rows = all.filter(
-    row => args.length === 0 || wanted.some(([service = '', peer = row.Peer]) => coversService(service, row.Service) && peer === row.Peer),
+export async function listImports(call: AgentCall<{ format: string }>): Promise<void> {
+  const wanted = call.args.flatMap(each => each.split(',')).map(each => nameKey(each).split('@'))
+  const isWanted = (test: (service: string, peer?: string) => boolean) =>
+    wanted.length === 0 || wanted.some(([service = '', peer]) => test(service, peer))
+  const all = await doing('listing imports', call.client.json('GET', importsPath))
+  await printImports(
+    call,
+    all.filter(row => isWanted((service, peer = row.Peer) => coversService(service, row.Service) && peer === row.Peer)),
   )
+  if (call.flags.format === 'json') return
+  await printRevocations(
+    call,
+    row =>
+      row.Kind === 'import' &&
+      isWanted((service, peer = row.Peer) => servicesOverlap(service, row.Service) && [peer, '*'].includes(row.Peer)),
+  )
+}
+
+async function printImports(
+  { client, flags, args, context, sameAgent }: AgentCall<{ format: string }>,
+  rows: readonly ImportRow[],
+): Promise<void> {
   if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(rows))
   if (rows.length === 0)
     return say(
@@ -30,7 +47,8 @@ export async function listImports({ client, flags, args, context, sameAgent }: A
     )
   const cells = rows.map(row => [
     `${row.Service}@${row.Peer}`,
-    `${row.Caller}${row.Consent === 'refused' ? ' (not imported)' : row.IsFromAllPeers ? ' (from all peers)' : ''}`.trim() || '-',
+    `${row.Caller}${row.IsRevoked ? ' (revoked)' : row.Consent === 'refused' ? ' (not imported)' : row.IsFromAllPeers ? ' (from all peers)' : ''}`.trim() ||
+      '-',
     row.Hosts.join(', ') || '-',
     row.Share === 'active' ? row.Access : shareTexts[row.Share],
     [row.Limits, row.PeerLimits && `cluster: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',

@@ -11,7 +11,7 @@ import { UserError } from '../../../lib/user-error.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
 import { appliedPath, shareKey } from '../../../mesh/apply/applied-files.ts'
 import { appsPath } from '../../../wire/sharing/apps.ts'
-import { sharesPath, type ShareResult } from '../../../wire/sharing/shares.ts'
+import { sharesPath, type ShareResult, type ShareRow } from '../../../wire/sharing/shares.ts'
 import {
   agentCommand,
   checkFormat,
@@ -29,6 +29,7 @@ import { hostOperation } from '../../host-operation.ts'
 import { KnownNames, printNotes } from '../../known-names.ts'
 import { quotaOf, withQuotaFlags, type QuotaFlags } from '../../quota-flags.ts'
 import { withFlags } from '../../with-flags.ts'
+import { printRevocations } from './revocation-list.ts'
 import { type AppFlags, appFields, registerRemoveApp, suggestedPort } from './share-app.ts'
 import { awaitReverseSessions, expandCallers, isBarePeer, printImportSteps } from './share-callers.ts'
 
@@ -137,15 +138,22 @@ export function registerShare(program: Command, context: CliContext): void {
       throw new UserError('Write it as: isthmus unshare SERVICE... [--with SERVICE@PEER], or: isthmus unshare --peer PEER')
     // A bare peer name stands for all callers of that peer.
     const { with: named = [], peer = [] } = flags
-    const isPeer = (name: string) => isBarePeer(name) && !(flags.lift && name.includes('/'))
+    const isPeer = (name: string) => isBarePeer(name) && !name.includes('/')
     if (named.some(isPeer)) Object.assign(flags, { with: named.filter(each => !isPeer(each)), peer: [...peer, ...named.filter(isPeer)] })
     await change(call, 'DELETE', { Peers: flags.peer, Lift: flags.lift })
+    // A default policy that allows would accept any name.
+    const local = named.flatMap(each => (isBarePeer(each) && each.includes('/') ? each.split('/').at(-1)! : []))
+    if (!flags.lift) printNotes(context, await new KnownNames(call.client).serviceNotes(local))
   })
   withFormat(unshare)
     .argument('[service...]', 'services of this cluster; default: all')
-    .option(...callers)
+    .option(
+      callers[0],
+      "PEER, SERVICE@PEER, '*@PEER', or PARTITION/SERVICE for a caller of this cluster; comma-separated or repeated",
+      commaSeparated,
+    )
     .option('--peer <name>', 'revoke all callers of this peer; without --with and --peer: those of every peer', commaSeparated)
-    .option('--lift', 'end the revocation instead, so that wildcards, sameness groups and config entries apply to the callers again')
+    .option('--lift', 'end the revocation instead, so that the config entries decide about the callers again')
     .option(...dryRun)
 
   registerRemoveApp(program, context)
@@ -217,16 +225,26 @@ function demandRevoked(call: AgentCall<Flags>, services: string[], { Diff, Unmat
     call.context.stderr.write(`Warning: ${text}\n`)
   }
   if (call.flags.dryRun || Access?.IsEnforced) return
-  const peers = [...new Set(call.flags.with?.map(each => each.split('@')[1]))].join()
+  const peers = [...new Set(call.flags.with?.flatMap(each => each.split('@')[1] ?? []))].join()
   const command = commandLine(['isthmus', 'unshare', ...services, '--peer', peers])
   throw new UserError(
     `The revocation is stored, but a proxy named above has not confirmed it, so calls may still pass. Repeat this command to check again.${peers && ` If it is a sidecar, you can cut the whole peer off at the gateways: ${command}${call.sameAgent}`}`,
   )
 }
 
-async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags>): Promise<void> {
+async function list(call: AgentCall<Flags>): Promise<void> {
+  const isChosen = ({ Service }: { Service: string }) =>
+    call.args.length === 0 || Service === '*' || call.args.some(each => isSameName(each, Service))
+  await listShares(call, isChosen)
+  if (call.flags.format !== 'json') await printRevocations(call, row => row.Kind === 'share' && isChosen(row))
+}
+
+async function listShares(
+  { client, flags, args, context, sameAgent }: AgentCall<Flags>,
+  isChosen: (row: ShareRow) => boolean,
+): Promise<void> {
   const all = await doing('listing shares', client.json('GET', sharesPath))
-  const chosen = all.filter(row => args.length === 0 || row.Service === '*' || args.some(each => isSameName(each, row.Service)))
+  const chosen = all.filter(isChosen)
   if (client.wasFiltered) printNotes(context, ['the token may not read all intentions, so callers are missing'])
   if (checkFormat(flags.format) === 'json') return say(context, JSON.stringify(chosen))
   const rows = chosen.filter(row => !row.Suspension)
@@ -239,7 +257,7 @@ async function list({ client, flags, args, context, sameAgent }: AgentCall<Flags
   const cells = rows.map(row => [
     row.Service,
     row.Caller ? `${row.Caller}@${row.Peer}` : `(${row.Peer})`,
-    `${row.Access}${row.State === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}${row.Group ? ` (sameness group ${row.Group})` : ''}`,
+    `${row.IsRevoked ? 'revoked' : row.Access}${row.State === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}${row.Group ? ` (sameness group ${row.Group})` : ''}`,
     [row.Limits, row.PeerLimits && `peer: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',
     row.ExpiresAt || 'never',
   ])

@@ -36,7 +36,7 @@ async function open(t: Test) {
     share: async (service: string, caller: string, terms: ShareTerms = {}) => {
       const shared = { services: [service], callers: [callerOf(caller)], members: [] }
       const inherited = inheritanceNotes(shared, terms, changeView(tables))
-      await configEntries.changeShares(each => share(each, shared.services, shared.callers, terms))
+      await configEntries.items.changeShares(each => share(each, shared.services, shared.callers, terms))
       return [...inherited, ...shareNotes(shared, sharingView(source), tables).map(plainText)].join('\n')
     },
     /** Replaces the whole entry, and resolves with the lines of the report. */

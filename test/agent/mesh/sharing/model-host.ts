@@ -1,5 +1,6 @@
 // The host with the app `api` and the imported ports in the model test of sharing. Its operations run against the real store, and are
 // interrupted at each of their writes. No socket is opened: the clock stands still, and sidecars are registered as healthy.
+import { shareCall } from '../../../../src/mesh/access/revoked-shares.ts'
 import assert from 'node:assert/strict'
 import { isDeepStrictEqual } from 'node:util'
 import { ManagedServices } from '../../../../src/agent/operations/apps/managed-services.ts'
@@ -50,7 +51,9 @@ export const operations = {
     agent => {
       const request = { node, service: 'api', app: { url, address: parseAppUrl(url).host }, callers, terms, isDryRun: false }
       return agent.managed.operate('api', '', () =>
-        agent.managed.commitApp('api', '', signal, () => commitAppShare(request, agent, () => {})),
+        agent.managed.commitApp('api', '', signal, () =>
+          commitAppShare(request, agent, entries => ({ entries, lifts: callers.map(each => shareCall('api', each)) })),
+        ),
       )
     },
   removeApp: (): Operation => agent => agent.managed.remove('api'),

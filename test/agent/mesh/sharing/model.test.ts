@@ -6,7 +6,10 @@ import t from 'tap'
 import { keys } from '../../../../src/agent/state/catalog/keys.ts'
 import { accessRules } from '../../../../src/agent/operations/access/rules.ts'
 import { accessDeciding, effectsOfChanges, effectsOfRestore, type Effects } from '../../../../src/agent/mesh/sharing/effects.ts'
-import { withGroupsExpanded } from '../../../../src/agent/mesh/sharing/group-changes.ts'
+import { asEnforced } from '../../../../src/agent/mesh/sharing/enforced-changes.ts'
+import { entrySetOf } from '../../../../src/agent/state/catalog/entries/changed-tables.ts'
+import { storedImports } from '../../../../src/agent/state/catalog/tables/stored-imports.ts'
+import { shareCall } from '../../../../src/mesh/access/revoked-shares.ts'
 import { importRows } from '../../../../src/agent/mesh/sharing/import-rows.ts'
 import { stillPassing, unshareServices } from '../../../../src/agent/mesh/sharing/unshare.ts'
 import { callerOf } from '../../../../src/agent/mesh/sharing/share-request.ts'
@@ -70,13 +73,19 @@ const actions: Record<string, (step: Step) => Promise<{ opensNothing?: boolean; 
       ...pick<object>({}, { paths: ['/v1'] }, { methods: ['GET'] }, { replace: true }),
       expiresAt: pick(undefined, inHours(1), inHours(9)),
     })
-    await configEntries.changeShares(each => share(each, [service], [caller], terms))
+    await configEntries.items.changeShares(each => ({
+      entries: share(each, [service], [caller], terms),
+      lifts: [shareCall(service, caller)],
+    }))
   },
   async limit({ service, caller, note }) {
     const { access, isExported } = sharingView(source)
     const terms = note(pick<object>({ limits: { requestsPerSecond: pick(10, 100) } }, { expiresAt: inHours(1) }))
     const { requests, reason } = access.direct.of(caller, service)
-    await configEntries.changeShares(each => share(each, [service], [caller], terms))
+    await configEntries.items.changeShares(each => ({
+      entries: share(each, [service], [caller], terms),
+      lifts: [shareCall(service, caller)],
+    }))
     return { opensNothing: requests !== 'none' && reason !== 'default' && isExported(service, caller.peer) }
   },
   async unshare({ service, caller, note }) {
@@ -209,14 +218,14 @@ async function checkImportList(decided: Decisions[]) {
   const exported = services
     .filter(name => isExported(name, 'east'))
     .map(name => ({ name, protocol: 'http', chain: access.entries.chain!(name) }))
-  const intentions = { all: tables.configEntries('service-intentions').value, get: access.entries.intentions }
+  const intentions = { all: tables.enforcedIntentions().value, get: access.entries.intentions }
   const sent = Terms.parse(JSON.parse(new OfferedTerms('east').json(exported, intentions, undefined)))
   const terms = rememberTerms(tables.peering('west').value?.terms, sent, nowMs)
   await world.put(keys.peering('west'), { ...Peering.parse({ id: 'west', name: 'west', state: 'ACTIVE' }), terms })
   const rows = importRows(tables).filter(each => each.Peer === 'west')
   for (const [at, call] of calls.entries()) {
     if (call.peer !== 'east') continue
-    const consents = mayImport(importsOfCaller(tables.configEntries('imported-services').value, call.name), call.name, call.service, 'west')
+    const consents = mayImport(importsOfCaller(storedImports(tables), call.name), call.name, call.service, 'west')
     const [row] = [call.name, '*'].flatMap(name => rows.filter(each => each.Service === call.service && each.Caller === name))
     const isListed = row?.Share === 'active' && row.Consent !== 'refused' && allows(row.Access.replace('part of: ', ''), call, '')
     const part = consents ? partOf(decided[at]!) : 0
@@ -273,7 +282,7 @@ t.test(`lists, terms and reports agree with the proxies for ${steps} steps (seed
       'groupSource',
     )
     const [service, caller] = [pick('api', 'stock', ...services, '*'), callerOf(pick(...callers, '*@east', '*@acme'))]
-    const [former, choices] = [entries(), [] as unknown[]]
+    const [former, formerSet, histories, choices] = [entries(), entrySetOf(tables), [...tables.histories.values()], [] as unknown[]]
     try {
       const promised = await actions[kind]!({ service, caller, note: choice => (choices.push(choice), choice) }).catch(error => {
         if (!(error instanceof MeshError) || kind === 'unshare') throw error
@@ -287,14 +296,17 @@ t.test(`lists, terms and reports agree with the proxies for ${steps} steps (seed
         const [old, next] = [former, entries()].map(all => all.find(each => keyOf(each) === key))
         return old === next ? [] : { kind: (old ?? next)!.kind, partition: undefined, before: old, after: next }
       })
+      const revised = [...tables.histories.values()]
+        .filter(each => !histories.includes(each))
+        .map(each => ({ kind: 'revocation', partition: undefined, before: histories.find(({ id }) => id === each.id), after: each }))
       const effects =
         kind === 'restore'
-          ? effectsOfRestore([former, entries()], [], source)
-          : effectsOfChanges(accessDeciding(withGroupsExpanded(changes, tables)), source)
+          ? effectsOfRestore([formerSet, entrySetOf(tables)], [], source)
+          : effectsOfChanges(accessDeciding(asEnforced([...changes, ...revised], tables)), source)
       if (kind !== 'wait') checkEffects(await effects, before, after)
       checkShareList(after)
       if (kind === 'wait' || kind === 'restore') {
-        for (const name of [...services, '*']) await configEntries.expireShares(each => expire(each, name, nowMs))
+        for (const name of [...services, '*']) await configEntries.items.revoke(each => expire(each, name, nowMs))
         const unrecorded = after
         after = decide()
         assert.deepEqual(after.map(partOf), unrecorded.map(partOf), 'recording an expiry changes no decision')
@@ -307,7 +319,15 @@ t.test(`lists, terms and reports agree with the proxies for ${steps} steps (seed
     } catch (error) {
       const shown = (all: ConfigEntry[]) =>
         all.map(each => JSON.stringify(each, (key, value) => (/Index|^type|precedence|beforeExpiry/.test(key) ? undefined : value)))
-      t.comment(['before:', ...shown(former), 'written:', ...shown(entries().filter(each => !former.includes(each)))].join('\n'))
+      t.comment(
+        [
+          JSON.stringify([formerSet.revocations.all, tables.revocations().value.all]),
+          'before:',
+          ...shown(former),
+          'written:',
+          ...shown(entries().filter(each => !former.includes(each))),
+        ].join('\n'),
+      )
       return void t.fail(`step ${step}, ${kind} ${JSON.stringify([service, caller, choices])}: ${(error as Error).message}`)
     }
   }

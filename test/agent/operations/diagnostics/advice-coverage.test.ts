@@ -111,11 +111,14 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   snapshot: { up: 'the token of the sidecars is deleted' },
   backup: { 'snapshot restore': 'an interrupted restore' },
   'guest-notes': { 'guest update': 'a certificate of a guest that a restore keeps closed' },
-  'kept-revocations': { share: 'a share that a restore keeps closed' },
-  'keep-closed': {
-    import: { notRun: 'test/agent/mesh/sharing/revocations.test.ts sends its request' },
-    unshare: { notRun: 'test/kubernetes/shares-and-commands.test.ts runs it' },
+  'kept-revocations': { share: mention, import: mention },
+  'revocation-text': {
+    import: 'a revoked import that a write grants',
+    share: mention,
+    unshare: 'a share that a restore keeps closed',
   },
+  lift: { unshare: 'a denial of a saved copy', 'intention create': 'a local caller that no intention names' },
+  'unshare-local': { unshare: 'a local caller behind a route', unimport: 'a local caller that can call a peer' },
   'restored-apps': { import: mention },
   'restore-plan': {
     'acl mode': 'with another ACL mode',

@@ -1,4 +1,6 @@
 // A restore on a host that has the cluster's data: what was closed stays closed, and what was made since stays usable.
+import { storedImports } from '../../../../src/agent/state/catalog/tables/stored-imports.ts'
+import { mayImport } from '../../../../src/mesh/authorization/imports.ts'
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import t, { type Test } from 'tap'
@@ -26,7 +28,10 @@ async function scene(t: Test) {
     const archive = await (await request('GET', 'snapshot')).arrayBuffer()
     return async (query = '') => (await send('PUT', `snapshot?format=json${query}`, archive)).Lines.join('\n') as string
   }
-  const shares = async () => (await send('GET', 'isthmus/shares')).map((each: any) => `${each.Service} ${each.Caller}@${each.Peer}`)
+  const shares = async (query = '') =>
+    (await send('GET', `isthmus/shares${query}`)).flatMap((each: any) =>
+      each.IsRevoked && !each.Exported ? [] : `${each.Service} ${each.Caller}@${each.Peer} ${each.Access}`,
+    )
   return { ...agent.parts, store: agent.store, request, send, save, shares }
 }
 
@@ -46,17 +51,19 @@ t.test('revoked shares and imports stay closed, and deleted entries and keys ret
 
   for (const attempt of ['the first restore', 'a repeated one']) {
     const report = await restore()
-    t.match(report, 'Stays closed: db for web@east. To reopen it: isthmus share db --with web@east --path /v1', attempt)
+    t.match(report, 'Stays closed: db for web@east. To reopen it: isthmus unshare db --with web@east --lift', attempt)
     t.match(report, 'Stays closed: the import of log@east for web. To reopen it: isthmus import log@east --for web')
-    t.same(await shares(), ['api web@east'], 'the deleted entry is back, and the revoked share has not even its export')
-    t.same(tables.configEntry('imported-services', 'east').value?.services, [])
+    t.same(await shares(), ['api web@east all'], 'the deleted entry is back, and the revoked share has not even its export')
+    t.notOk(mayImport(storedImports(tables), 'web', 'log', 'east'), 'the import stays closed')
   }
+  await send('DELETE', 'isthmus/shares', { Services: ['db'], Callers: ['web@east'], Lift: true })
+  t.same(await shares(), ['api web@east all', 'db web@east /v1, /v1/*'], 'the advised command reopens it on the terms of the backup')
   t.ok(tables.kv('a').value, 'the deleted key is back')
 })
 
 for (const partition of ['default', 'team'])
   t.test(`a revocation during the restore stays, in the partition ${partition}`, async t => {
-    const { send, save, store } = await scene(t)
+    const { send, save, store, shares } = await scene(t)
     if (partition !== 'default') await send('PUT', 'partition', { Name: partition })
     const [path, share] = [`isthmus/shares?partition=${partition}`, { Services: ['api'], Callers: ['web@east'] }]
     await send('PUT', path, { ...share, Callers: ['web@east', 'cron@east'] })
@@ -72,7 +79,7 @@ for (const partition of ['default', 'team'])
       return txn(next)
     }
     t.match(await restore(), 'Stays closed: api for web@east')
-    t.match(await send('GET', path), { length: 1, 0: { Caller: 'cron', Access: 'all' } }, 'only the other caller is restored')
+    t.same(await shares(`?partition=${partition}`), ['api cron@east all', 'api web@east denied'], 'only the other caller is restored')
   })
 
 t.test('a restore saves the state that it replaces, and continues if it cannot', async t => {

@@ -1,9 +1,11 @@
 // A change of shares or imports writes its history in the same transaction, and the history stops the steps of files.
+import { unshareServices } from '../../../../src/agent/mesh/sharing/unshare.ts'
+import { shareCall } from '../../../../src/mesh/access/revoked-shares.ts'
 import t from 'tap'
 import { ConfigEntries } from '../../../../src/agent/state/catalog/entries/config-entries.ts'
 import { type Actor, actingAs } from '../../../../src/agent/lib/actor.ts'
 import { share } from '../../../../src/mesh/access/share.ts'
-import { expire, unshare } from '../../../../src/mesh/access/unshare.ts'
+import { expire } from '../../../../src/mesh/access/unshare.ts'
 import { emptyImports } from '../../../../src/mesh/config/imported-services.ts'
 import type { ShareTerms } from '../../../../src/mesh/sharing/shares.ts'
 import { catalogScene } from '../../../support/scenes/catalog-scene.ts'
@@ -21,11 +23,22 @@ async function start(t: { teardown(close: () => unknown): void }) {
     tables: scene.tables,
     entries,
     share: (actor: Actor, names: string[], terms: ShareTerms = {}) =>
-      actingAs(actor, () => entries.changeShares(view => share(view, ['api'], callersOf(names), terms))),
+      actingAs(actor, () =>
+        entries.items.changeShares(view => ({
+          entries: share(view, ['api'], callersOf(names), terms),
+          lifts: callersOf(names).map(each => shareCall('api', each)),
+        })),
+      ),
     unshare: (actor: Actor, names: string[], service = 'api') =>
-      actingAs(actor, () => entries.revokeShares(view => unshare(view, new Map([[service, callersOf(names)]])))),
+      actingAs(actor, () =>
+        unshareServices(
+          { services: [service], callers: callersOf(names), isDryRun: false },
+          { ...scene, configEntries: entries },
+          each => each,
+        ),
+      ),
     importFor: (actor: Actor, callers: string[]) =>
-      actingAs(actor, () => entries.changeImports(() => [{ ...emptyImports('acme'), services: [{ name: 'db', callers }] }])),
+      actingAs(actor, () => entries.items.changeImports(() => [{ ...emptyImports('acme'), services: [{ name: 'db', callers }] }])),
   }
 }
 
@@ -48,7 +61,7 @@ t.test('a revocation covers the service and the partner', async t => {
 t.test('an expiry counts as a revocation', async t => {
   const { entries, ...scene } = await start(t)
   await scene.share(command, ['a@acme'], { expiresAt: '2099-01-01T00:00:00Z' })
-  await entries.expireShares(view => expire(view, 'api', Date.parse('2099-01-02')))
+  await entries.items.revoke(view => expire(view, 'api', Date.parse('2099-01-02')))
   await scene.unshare(file, ['a@acme'])
   await t.rejects(scene.share(file, ['a@acme']), refusal, 'also once its denial is gone')
 })

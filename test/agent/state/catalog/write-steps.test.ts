@@ -74,7 +74,7 @@ for (const [name, [old, next]] of Object.entries(cases)) {
     // The steps consist of whole services here, so the state after each entry includes the state after each step.
     const states = changes.map((_, at) => allowedCalls(entrySetOf(changedTables(before, changes.slice(0, at + 1)))))
     t.strictSame([...new Set(states.flatMap(each => [...each.difference(allowed)]))], [])
-    t.strictSame(await write(next), { changes: [], steps: 0 }, 'the change is complete')
+    t.strictSame(await write(next), { changes: [], steps: 0, revoked: [] }, 'the change is complete')
   })
 }
 

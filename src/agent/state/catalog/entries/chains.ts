@@ -2,6 +2,7 @@
  * Compiles discovery chains from the config entries in the in-memory tables, and returns the topics (change notifications) that each chain
  * depends on. Also checks whether all affected chains stay valid when an entry is written or deleted.
  */
+import { chainKinds, namesIn } from '../../../../mesh/routing/routed-names.ts'
 import { filterInSlices } from '../../../../lib/time/slices.ts'
 import { isSameJson } from '../../../../lib/collections/same-json.ts'
 import { MeshError } from '../../../../lib/errors.ts'
@@ -24,7 +25,7 @@ import type { Tables } from '../tables/tables.ts'
 import type { Reading } from '../tables/topics.ts'
 import { isOwnTarget } from '../../../../mesh/routing/exported.ts'
 import { asWritten, groupsNamedBy } from '../../../../mesh/sharing/group-expansion.ts'
-import type { Change } from '../../../../mesh/access/revocations.ts'
+import type { Change } from '../../../../mesh/access/entry-changes.ts'
 import { changedTables, type EntryTables } from './changed-tables.ts'
 import { demandLength } from './chain-lengths.ts'
 
@@ -126,7 +127,6 @@ export function passedThrough(chain: DiscoveryChain): ChainTarget | undefined {
 }
 
 /** Kinds of entries that chains are compiled from. */
-export const chainKinds = ['service-router', 'service-splitter', 'service-resolver'] as const
 const graphKinds: ReadonlySet<string> = new Set([
   ...chainKinds,
   'service-defaults',
@@ -240,21 +240,6 @@ export function namesLeadingTo(tables: ListTables, service: string): Reading<str
     }
     return [...found.values()]
   })
-}
-
-/** Returns the services that the entry sends calls to. */
-export function namesIn(entry: EntryOf<(typeof chainKinds)[number]>): string[] {
-  switch (entry.kind) {
-    case 'service-router':
-      return (entry.routes ?? []).flatMap(({ destination }) => destination?.service || [])
-    case 'service-splitter':
-      return (entry.splits ?? []).flatMap(({ service }) => service || [])
-    case 'service-resolver': {
-      const sections = Object.values(entry.failover ?? {})
-      const targets = [entry.redirect, ...sections, ...sections.flatMap(({ targets = [] }) => targets)]
-      return targets.flatMap(target => target?.service || [])
-    }
-  }
 }
 
 /**

@@ -2,6 +2,7 @@
  * The config entries from which a change of imports or shares (exports plus intentions) is computed. Reading an entry adds the condition
  * that it is unchanged at the commit.
  */
+import type { Revocations } from '../../../../mesh/revocation/revocations.ts'
 import { routedEntries } from '../../../../mesh/access/partner-access.ts'
 import { claimsOf, sourceMeta, withClaims } from '../../../../mesh/sharing/claims.ts'
 import { asWritten, expanded } from '../../../../mesh/sharing/group-expansion.ts'
@@ -18,6 +19,7 @@ import type { Tables } from '../tables/tables.ts'
 
 /** `exports` and `intentions` have their sameness groups expanded. */
 export interface ChangeView extends ShareEntries {
+  revocations: Revocations
   /** Returns the entry as it is stored. */
   entry<K extends ItemKind>(kind: K, name: string): EntryOf<K> | undefined
   expand: <E extends ItemEntry | undefined>(entry: E) => E
@@ -52,6 +54,7 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>(),
   const expand: ChangeView['expand'] = each => expanded(each, { partition, get })
   return {
     partition,
+    revocations: tables.revocations().value,
     entry,
     expand,
     samenessGroup: name => get('sameness-group', name),

@@ -1,19 +1,23 @@
 /** Shows the config entries as they would be after a change, so that the change can be validated and reviewed before it is stored. */
-import type { Change } from '../../../../mesh/access/revocations.ts'
+import type { Change, Entries } from '../../../../mesh/access/entry-changes.ts'
+import { Revocations } from '../../../../mesh/revocation/revocations.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
 import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
 import { entryKey, EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import type { Tables } from '../tables/tables.ts'
 import type { Reading } from '../tables/topics.ts'
 
-export type EntryTables = Pick<Tables, 'partitionName' | 'configEntry' | 'configEntries' | 'defaultGroup' | 'peering' | 'preparedQueries'>
+export type EntryTables = Pick<
+  Tables,
+  'partitionName' | 'configEntry' | 'configEntries' | 'defaultGroup' | 'peering' | 'preparedQueries' | 'revocations'
+>
 
 export function writeOf(entry: ConfigEntry): Change {
   return { kind: entry.kind, name: configEntryName(entry), entry }
 }
 
 /**
- * Of several changes of one entry, the last applies. The result does not expand sameness groups by the changed members, so use `entrySetOf`
+ * Of several changes of one entry, the last applies. The result does not apply sameness groups and revocations to the changes, so use `entrySetOf`
  * to decide which calls pass.
  */
 export function changedTables(tables: EntryTables, changes: readonly Change[]): EntryTables {
@@ -42,6 +46,7 @@ export function changedTables(tables: EntryTables, changes: readonly Change[]): 
     defaultGroup: () => ({ ...tables.defaultGroup(), value: configEntries('sameness-group').value.find(each => each.defaultForFailover) }),
     peering: name => tables.peering(name),
     preparedQueries: () => tables.preparedQueries(),
+    revocations: () => tables.revocations(),
   }
 }
 
@@ -49,15 +54,33 @@ export function changedTables(tables: EntryTables, changes: readonly Change[]): 
 export function emptyTables(partitionName: string): EntryTables {
   const none = () => ({ value: undefined, index: 1, topics: [] })
   const empty = () => ({ value: [], index: 1, topics: [] })
-  return { partitionName, configEntry: none, configEntries: empty, defaultGroup: none, peering: none, preparedQueries: empty }
+  return {
+    partitionName,
+    configEntry: none,
+    configEntries: empty,
+    defaultGroup: none,
+    peering: none,
+    preparedQueries: empty,
+    revocations: () => ({ ...none(), value: Revocations.none }),
+  }
 }
 
 /** Returns the present entries in a form that later writes do not change, for work that takes several turns of the event loop. */
 export function snapshotOf(tables: EntryTables): EntryTables {
-  const others = { peering: (name: string) => tables.peering(name), preparedQueries: () => tables.preparedQueries() }
+  const revocations = tables.revocations()
+  const others = {
+    peering: (name: string) => tables.peering(name),
+    preparedQueries: () => tables.preparedQueries(),
+    revocations: () => revocations,
+  }
   return changedTables({ ...emptyTables(tables.partitionName), ...others }, tables.configEntries().value.map(writeOf))
 }
 
 export function entrySetOf(tables: EntryTables): EntrySet {
-  return new EntrySet(tables.configEntries().value, tables.partitionName)
+  return new EntrySet(tables.configEntries().value, tables.partitionName, tables.revocations().value)
+}
+
+export function storedEntriesOf(tables: EntryTables, datacenter: string): Entries {
+  const get: Entries['get'] = (kind, name) => tables.configEntry(kind, name).value
+  return { partition: tables.partitionName, datacenter, get, names: kind => tables.configEntries(kind).value.map(configEntryName) }
 }

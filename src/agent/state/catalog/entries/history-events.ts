@@ -1,4 +1,6 @@
 /** Derives from a change of shares or imports the events for the histories (mesh/apply/history.ts) that it concerns. */
+import { originOfKey, sourcesFrom } from '../../../../mesh/authorization/effective-access.ts'
+import type { Revocation } from '../../../../mesh/revocation/revocation.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
 import type { ExportedServices } from '../../../../mesh/config/config-entry.ts'
 import type { ImportedServices } from '../../../../mesh/config/imported-services.ts'
@@ -6,7 +8,7 @@ import type { IntentionSource, ServiceIntentions } from '../../../../mesh/config
 import { nameKey } from '../../../../mesh/names/service-name.ts'
 import { type HistoryEvent, historyId, memberCaller } from '../../../../mesh/apply/history.ts'
 import { namesByConsumer, type NamesByConsumer } from '../../../../mesh/routing/exported.ts'
-import { membersOf } from '../../../../mesh/sharing/share-members.ts'
+import { serviceOfMember } from '../../../../mesh/sharing/share-members.ts'
 import { deniedIfExpired, grantsAccess } from '../../../../mesh/sharing/shares.ts'
 import type { Actor } from '../../../lib/actor.ts'
 import type { ChangeView, EntryChange } from './change-view.ts'
@@ -31,6 +33,17 @@ export function historyEvents(changes: readonly EntryChange[], view: ChangeView,
   })
 }
 
+/** Bars files from the callers that are revoked although they had no share of their own. `changes` are stored with the revocations. */
+export function revocationEvents(revocations: readonly Revocation[], changes: readonly EntryChange[], view: ChangeView): HistoryEvent[] {
+  const changed = new Map(changes.flatMap(({ kind, name, entry }) => (kind === 'service-intentions' ? [[nameKey(name), entry]] : [])))
+  return revocations.flatMap(({ kind, service, peer, caller, isOverriding }) => {
+    if (!isOverriding || !originOfKey(peer).peer) return []
+    const entry = changed.has(service) ? (view.expand(changed.get(service)) as ServiceIntentions | undefined) : view.intentions(service)
+    const stillOpen = sourcesFrom(entry, { peer }).flatMap(each => (grantsAccess(each) ? each.name : []))
+    return { kind: 'ended', id: historyId(kind, service, peer), caller, stillOpen }
+  })
+}
+
 function ofIntentions(
   service: string,
   stored: ServiceIntentions | undefined,
@@ -47,17 +60,15 @@ function ofIntentions(
   const live = before.filter(each => grantsAccess(deniedIfExpired(each, Date.now()))).map(asGrant)
   const changed = without(granting, granted, keyWithExpiry)
   const opened = without(changed, live)
-  // `unshare` denies a caller that has only a wildcard. The denials that a new wildcard brings along are no revocations.
-  const denied = cause.claimedFile || opened.length > 0 ? [] : without(after.map(asGrant), [...before.map(asGrant), ...granting])
   const { claimedLifetime: ttl } = cause
   return [
-    ...eventsOf({ opened, closed: [...without(granted, granting), ...denied], open: granting }, cause),
+    ...eventsOf({ opened, closed: without(granted, granting), open: granting }, cause),
     ...changed.flatMap(({ id, caller, expiresAt: at }) => (ttl && at ? { kind: 'expiry' as const, id, caller, ttl, at } : [])),
   ]
 }
 
 function ofMembers(view: ChangeView, next: ExportedServices | undefined, cause: Cause): HistoryEvent[] {
-  const isMember = (name: string) => membersOf(view, view.resolver(name)?.redirect?.service ?? '').includes(name)
+  const isMember = (name: string) => serviceOfMember(view, name) !== undefined
   const [before, after] = withChangedPeers(view.exports, next).map(entry => namesByConsumer(entry).peers) as [Exported, Exported]
   const membersOnlyIn = (exported: Exported, others: Exported) =>
     [...exported].flatMap(([peer, names]) =>

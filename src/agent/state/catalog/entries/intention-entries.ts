@@ -13,7 +13,7 @@ export function entriesTo(tables: Pick<Tables, 'configEntry'>, destination: stri
 }
 
 /** Returns the entries that have a source with this name or `*`, whether local or of a peer. */
-export function entriesFrom(tables: Pick<Tables, 'configEntries'>, source: string): Reading<ServiceIntentions[]> {
-  const reading = tables.configEntries(kind)
+export function entriesFrom(tables: Pick<Tables, 'enforcedIntentions'>, source: string): Reading<ServiceIntentions[]> {
+  const reading = tables.enforcedIntentions()
   return { ...reading, value: bySource.find(reading.value, source, '*') }
 }

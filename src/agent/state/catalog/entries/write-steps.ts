@@ -18,8 +18,9 @@ import { configEntryName } from '../../../../mesh/validation/config-entry-check.
 import { entryLabel, type EntryName, type EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import { auditLimits } from '../../../lib/audit-limits.ts'
 import { storeLimits } from '../../store/store.ts'
-import { beginsChain, chainKinds, namesIn } from './chains.ts'
-import type { Change } from '../../../../mesh/access/revocations.ts'
+import { beginsChain } from './chains.ts'
+import { chainKinds, namesIn } from '../../../../mesh/routing/routed-names.ts'
+import type { Change } from '../../../../mesh/access/entry-changes.ts'
 import { changedTables, entrySetOf, type EntryTables } from './changed-tables.ts'
 import { EntryChecks } from './entry-checks.ts'
 

@@ -1,7 +1,7 @@
 /**
  * Topics (change notifications) for one peer's part of the exports and intentions. One entry may name a thousand peers, and a change for
  * one peer must not wake the readers for all others. These topics have the same index as the config entries of their kind, or as the
- * sameness groups if that is higher.
+ * sameness groups or the revocations if that is higher.
  */
 import { isSameJson } from '../../../../lib/collections/same-json.ts'
 import { withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
@@ -17,10 +17,17 @@ export function peerTopic(kind: keyof typeof classes, peer: string): string {
   return `${classes[kind]}/${peer}`
 }
 
-export function delegatePeerTopics(topics: Topics): void {
+export const revocationTopic = 'revocation'
+/** Changes when a revocation begins or ceases to withhold an export. */
+export const withheldTopic = 'withheld/exports'
+
+export function delegatePeerTopics(topics: Topics, hasRevocations: () => boolean): void {
   const ofGroups = () => topics.indexOf('config/sameness-group')
+  // Under a revocation, any config entry may decide what a peer gets.
+  const ofRevocations = () => Math.max(topics.indexOf(revocationTopic), hasRevocations() ? topics.indexOf('config') : 1)
   for (const [kind, className] of Object.entries(classes))
-    topics.delegate(className, () => Math.max(topics.indexOf(`config/${kind}`), ofGroups()))
+    topics.delegate(className, () => Math.max(topics.indexOf(`config/${kind}`), ofGroups(), ofRevocations()))
+  topics.delegate('withheld', ofRevocations)
   topics.delegate('failover', ofGroups)
 }
 

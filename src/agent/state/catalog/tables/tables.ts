@@ -35,8 +35,10 @@ import { lockDelays } from '../lock-delays.ts'
 import { parseRecord, wasRemembered } from '../../store/large-records.ts'
 import type { SamenessGroup } from '../../../../mesh/config/sameness-group.ts'
 import { ExpandedEntries } from './expanded-entries.ts'
-import { defaultGroupTopic, delegatePeerTopics, peerTopic, touchGroupTopics, touchPeerTopics } from './peer-topics.ts'
+import { defaultGroupTopic, delegatePeerTopics, peerTopic, revocationTopic, touchGroupTopics, touchPeerTopics } from './peer-topics.ts'
 import { delegateRoutingDefaults, routingDefaults, touchRoutingDefaults } from './routing-defaults.ts'
+import { RevocationTable } from './revocation-table.ts'
+import type { Revocations } from '../../../../mesh/revocation/revocations.ts'
 import { RecordTable } from './record-table.ts'
 import { ReservationTable } from './reservation-table.ts'
 import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks, VirtualIp } from '../records.ts'
@@ -75,6 +77,7 @@ export class Tables {
   readonly #kv: KvTable
   readonly #config: RecordTable<ConfigEntry>
   readonly #entries: ExpandedEntries
+  readonly #revocations: RevocationTable
   readonly #sessions: SessionTable
   readonly #queries: RecordTable<PreparedQuery>
   readonly #peerings: RecordTable<StoredPeering>
@@ -126,7 +129,7 @@ export class Tables {
     { prefix: 'stop/', apply: change => this.#stops.apply(change) },
     { prefix: 'share-period/', apply: change => this.#sharePeriods.apply(change) },
     { prefix: 'holder/', apply: change => this.holders.apply(change) },
-    { prefix: 'history/', apply: change => this.histories.apply(change) },
+    { prefix: 'history/', apply: change => this.#applyHistory(change) },
     { prefix: 'pending/', apply: change => this.pendingChanges.apply(change) },
     { prefix: 'ca/root/', apply: change => this.#caRoots.apply(change) },
     { prefix: keys.generation(), apply: change => this.#applyGeneration(change), isWhole: true },
@@ -163,8 +166,9 @@ export class Tables {
     this.#imported = new ImportedTable(topics)
     this.#kv = new KvTable(topics)
     this.#config = new RecordTable(topics, 'config', { grouped: true })
-    this.#entries = new ExpandedEntries(this.#config, partition)
-    delegatePeerTopics(topics)
+    this.#revocations = new RevocationTable(topics)
+    this.#entries = new ExpandedEntries(this.#config, this.#revocations, topics, partition)
+    delegatePeerTopics(topics, () => this.#revocations.current.all.length > 0)
     delegateRoutingDefaults(topics)
     this.#sessions = new SessionTable(topics)
     this.#queries = new RecordTable(topics, 'query')
@@ -365,7 +369,7 @@ export class Tables {
     return this.#catalog.checksOfInstance(node, serviceId)
   }
 
-  /** The sameness groups in exports and intentions are expanded. `asWritten` returns the stored form. */
+  /** Exports and intentions have their sameness groups expanded, and the revocations applied. `asWritten` returns the stored form. */
   configEntry<K extends ConfigEntryKind>(kind: K, name: string): Reading<EntryOf<K> | undefined> {
     return this.#entries.get(kind, name) as Reading<EntryOf<K> | undefined>
   }
@@ -374,6 +378,16 @@ export class Tables {
   configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]>
   configEntries(kind?: ConfigEntryKind): Reading<ConfigEntry[]> {
     return this.#entries.list(kind)
+  }
+
+  /** Unlike `configEntries`, this includes the intentions of services that have only derived denials. */
+  enforcedIntentions(): Reading<EntryOf<'service-intentions'>[]> {
+    return this.#entries.intentions()
+  }
+
+  /** The revoked shares and imports. */
+  revocations(): Reading<Revocations> {
+    return this.#topics.read(this.#revocations.current, revocationTopic)
   }
 
   /** Returns the sameness group that sets `DefaultForFailover`. Changes of other groups do not wake this reader. */
@@ -388,11 +402,11 @@ export class Tables {
   }
 
   /**
-   * Returns all service-intentions entries. This reader is woken only by changes of the sources that name `peer`, or of their entries'
-   * JWT requirement or audit mode.
+   * Returns all enforced intentions. This reader is woken only by changes of the sources and revocations that name `peer`, or of their
+   * entries' JWT requirement or audit mode.
    */
   intentionsFor(peer: string): Reading<EntryOf<'service-intentions'>[]> {
-    return this.#topics.read(this.configEntries('service-intentions').value, peerTopic('service-intentions', peer))
+    return this.#topics.read(this.enforcedIntentions().value, peerTopic('service-intentions', peer))
   }
 
   protocol(service: string): Reading<string> {
@@ -650,12 +664,14 @@ export class Tables {
       this.#sharePeriods,
       this.holders,
       this.histories,
+      this.#revocations,
       this.#caRoots,
       this.#partitions,
       ...this.#private,
     ]) {
       table.clear()
     }
+    this.#entries.updateWithheld()
     this.#generation = 0
     this.#revoked.clear()
     this.#addresses.clear()
@@ -689,6 +705,12 @@ export class Tables {
       }
     }
     this.#catalog.seal()
+    if (bySubject.keys().some(({ prefix }) => prefix === 'config/' || prefix === 'history/')) this.#entries.updateWithheld()
+  }
+
+  #applyHistory(change: Change): void {
+    this.histories.apply(change)
+    this.#revocations.apply(change)
   }
 
   #applyGeneration({ value }: Change): void {

@@ -39,6 +39,7 @@ export function registerConfig(program: Command, context: CliContext): void {
   )
     .option('--kind <kind>', 'for example service-defaults')
     .option('--output-dir <directory>', 'save the entries in this new directory, as files for "config write"')
+    .option('--with-revocations', 'with --output-dir: write the revocations into the entries as denials, for another cluster')
     .option('--filter <expression>', 'only entries that match this filter expression')
 }
 

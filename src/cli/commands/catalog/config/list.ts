@@ -1,4 +1,8 @@
 /** `isthmus config list`: lists config entries, or saves them as a directory that `config write` accepts. */
+import { revokedKinds, withStoredDenials } from '../../../../mesh/access/stored-denials.ts'
+import { encodeConfigEntry } from '../../../../wire/views/config-entry-json.ts'
+import { printWarnings } from '../../../access-report.ts'
+import { agentEntries, revocationRows } from '../../../agent-entries.ts'
 import { existsSync, mkdirSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { apiPath } from '../../../../api-client/api-path.ts'
@@ -16,9 +20,14 @@ export interface ListFlags {
   kind?: string
   filter?: string
   outputDir?: string
+  withRevocations?: boolean
 }
 
-export async function listEntries({ client, context, flags: { kind, filter, outputDir } }: AgentCall<ListFlags>): Promise<void> {
+export async function listEntries(call: AgentCall<ListFlags>): Promise<void> {
+  const { client, context, flags } = call
+  const { kind, filter, outputDir } = flags
+  if (flags.withRevocations && (outputDir === undefined || kind))
+    throw new UserError('--with-revocations needs --output-dir without --kind, because a revocation concerns several kinds')
   if (filter !== undefined && !kind) throw new UserError('--filter needs --kind, because each kind has other fields')
   const entries = kind
     ? await doing(
@@ -32,14 +41,27 @@ export async function listEntries({ client, context, flags: { kind, filter, outp
     for (const entry of entries) say(context, kind ? entryName(entry, kind) : labelOf(entry))
     return
   }
-  const { saved = [], keys = [] } = Object.groupBy(entries, each => (each.Kind === 'inline-certificate' ? 'keys' : 'saved'))
+  const { saved = [], keys = [] } = Object.groupBy(flags.withRevocations ? await withDenials(call, entries) : entries, each =>
+    each.Kind === 'inline-certificate' ? 'keys' : 'saved',
+  )
   try {
     save(saved, outputDir)
   } catch (error) {
     throw new UserError(`Failed to save the entries in ${outputDir}: ${messageOf(error)}`, 1, { cause: error })
   }
   if (keys.length > 0) printNotes(context, [`the agent returns no private key, so these are not saved: ${listed(keys.map(labelOf))}`])
+  if (!flags.withRevocations && (await revocationRows(client))?.length !== 0) printWarnings(call, [revocationWarning])
   say(context, `Config entries saved in ${outputDir}: ${saved.length}`)
+}
+
+const revocationWarning =
+  'the files do not include revocations, so another cluster may allow the revoked calls; to move the entries there, add --with-revocations'
+
+async function withDenials({ client }: AgentCall, given: readonly Record<string, unknown>[]): Promise<Record<string, unknown>[]> {
+  const { entries, lacksRevocations } = await agentEntries(client)
+  if (lacksRevocations) throw new UserError('--with-revocations needs a token with mesh:read')
+  const others = given.filter(each => !revokedKinds.some(kind => kind === each['Kind']))
+  return [...others, ...withStoredDenials(entries.inPartition(client.partition)).map(each => ({ ...encodeConfigEntry(each) }))]
 }
 
 /** Writes `KIND/NAME.json` for each entry, without the fields that belong to one cluster. */

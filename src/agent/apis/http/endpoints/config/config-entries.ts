@@ -111,7 +111,7 @@ async function read(call: Call) {
     call,
     () =>
       readTogether(reads => {
-        const entry = known === 'empty' ? undefined : reads.read(tables.configEntry(known.kind, name))
+        const entry = known === 'empty' ? undefined : asWritten(reads.read(tables.configEntry(known.kind, name)))
         return entry && shownEntry(withoutPeerNames(entry, call), call.unfiltered, reads)
       }),
     { kind: 'config' },
@@ -161,10 +161,10 @@ async function remove(call: Call) {
   const cas = uintParam(call.query, 'cas')
   if (known !== 'empty') demandOperator(call, changedGuardedSetting(call.unfiltered.configEntry(known.kind, name).value, undefined))
   const closing = known === 'empty' ? [] : protocolNotes(call.unfiltered, { ...known, name })
-  const stored = known === 'empty' ? undefined : call.unfiltered.configEntry(known.kind, name).value
+  const stored = known === 'empty' ? undefined : asWritten(call.unfiltered.configEntry(known.kind, name).value)
   const deleted = known === 'empty' ? true : await call.agent.configEntries.delete(known.kind, name, cas)
-  // Revocations and the settings of `isthmus up` outlast a deletion.
-  const rest = stored && call.unfiltered.configEntry(stored.kind, name).value
+  // The settings of `isthmus up` outlast a deletion.
+  const rest = stored && asWritten(call.unfiltered.configEntry(stored.kind, name).value)
   const keepsHostSettings = stored && afterDeletion(stored.kind, call.unfiltered)
   const lifted = [...restrictionNotes(stored, rest, { isComplete: true }), ...(keepsHostSettings ? [hostSettingsNote] : [])]
   return json(cas === undefined ? {} : deleted, noteHeader(deleted ? [...closing, ...lifted] : []))

@@ -1,16 +1,14 @@
 /** Warnings about the consequences of a write that come from sameness groups, and that its access report does not show. */
+import { revocationsForRemoval } from '../../../../../mesh/access/group-removal.ts'
+import { callText } from '../../../../../mesh/access/revocation-text.ts'
+import { storedEntriesOf } from '../../../../state/catalog/entries/changed-tables.ts'
 import { type AdviceText, advised, isthmus } from '../../../../../lib/text/advice.ts'
 import { listed } from '../../../../../lib/text/listed.ts'
-import { revocationsForRemoval } from '../../../../../mesh/access/group-removal.ts'
 import type { ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
-import type { IntentionSource, ServiceIntentions } from '../../../../../mesh/config/intention-entry.ts'
 import type { ServiceResolver } from '../../../../../mesh/config/routing-entry.ts'
-import { memberKey, membersOfGroup, membersOnlyIn, type SamenessGroup } from '../../../../../mesh/config/sameness-group.ts'
-import { isSameName } from '../../../../../mesh/names/service-name.ts'
+import { membersOfGroup, type SamenessGroup } from '../../../../../mesh/config/sameness-group.ts'
+import { isSameName, nameKey } from '../../../../../mesh/names/service-name.ts'
 import { changesNothing } from '../../../../../mesh/routing/discovery-chain-compiler.ts'
-import { asWritten, groupsNamedBy } from '../../../../../mesh/sharing/group-expansion.ts'
-import { isRevocation } from '../../../../../mesh/sharing/share-state.ts'
-import { changeView, withRoutes } from '../../../../state/catalog/entries/change-view.ts'
 import type { Tables } from '../../../../state/catalog/tables/tables.ts'
 
 interface Source {
@@ -26,7 +24,7 @@ const lifting = advised`to lift a revocation, run: ${isthmus`unshare SERVICE --w
 export function groupNotes(entry: ConfigEntry, source: Source): AdviceText[] {
   if (entry.kind === 'service-resolver') return lostDefaultNotes(entry, source)
   return entry.kind === 'sameness-group'
-    ? [...removalNotes(entry, source), ...additionNotes(entry, source), ...emptyGroupNotes(entry, source), ...optedOutNotes(entry, source)]
+    ? [...removalNotes(entry, source), ...emptyGroupNotes(entry, source), ...optedOutNotes(entry, source)]
     : []
 }
 
@@ -55,26 +53,13 @@ function optedOutNotes(next: SamenessGroup, { tables, visible }: Source): string
 }
 
 function removalNotes(next: SamenessGroup, { tables, visible, datacenter }: Source): AdviceText[] {
-  const view = withRoutes(changeView(tables), tables, datacenter)
-  const revoked = revocationsForRemoval(view, next, visible.configEntries('service-intentions').value).flatMap(entry => {
-    const stored = new Set(view.entry('service-intentions', entry.name)?.sources)
-    return entry.sources.filter(each => !stored.has(each)).map(each => callText(each, entry))
-  })
+  const readable = new Set(visible.configEntries('service-intentions').value.map(each => nameKey(each.name)))
+  const all = revocationsForRemoval(storedEntriesOf(tables, datacenter), next, tables.revocations().value)
+  const revoked = all.filter(each => readable.has(each.service)).map(callText)
   if (revoked.length === 0) return []
   return [
     advised`this revokes ${listed(revoked)}, because the group has restricted those calls, and other rules would now allow more; the revocations stay if a member returns; ${lifting}`,
   ]
-}
-
-function additionNotes(next: SamenessGroup, { tables, visible }: Source): AdviceText[] {
-  const added = new Set(membersOnlyIn(next, tables.configEntry(next.kind, next.name).value, tables.partitionName).map(memberKey))
-  if (added.size === 0) return []
-  const revoked = visible
-    .configEntries('service-intentions')
-    .value.map(asWritten)
-    .filter(entry => entry.name === '*' || groupsNamedBy(entry).includes(next.name))
-    .flatMap(entry => entry.sources.filter(each => isRevocation(each) && added.has(memberKey(each))).map(each => callText(each, entry)))
-  return revoked.length > 0 ? [advised`the group does not override the revocations of ${listed(revoked)}; ${lifting}`] : []
 }
 
 function emptyGroupNotes(next: SamenessGroup, { tables, visible }: Source): string[] {
@@ -83,8 +68,4 @@ function emptyGroupNotes(next: SamenessGroup, { tables, visible }: Source): stri
     .configEntries('service-resolver')
     .value.flatMap(({ name, redirect }) => (isSameName(redirect?.samenessGroup ?? '', next.name) ? name : []))
   return services.length > 0 ? [`the group has no members, so calls to ${listed(services)} fail, which redirect to it`] : []
-}
-
-function callText({ name, peer, partition }: IntentionSource, { name: service }: ServiceIntentions): string {
-  return `${partition ? `${partition}/` : ''}${name}${peer ? `@${peer}` : ''} => ${service}`
 }

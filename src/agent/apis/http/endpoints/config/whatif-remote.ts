@@ -68,7 +68,7 @@ export class RemoteCalls {
     const notes = calls.flatMap(call =>
       this.#remoteTargets(after, call.destination).failover.flatMap(target => {
         const obstacleIn = (entries: EntrySet) =>
-          mayImport(entries.all('imported-services'), call.source.service, target.service, target.peer)
+          mayImport(entries.imports, call.source.service, target.service, target.peer)
             ? this.obstacle(entries, call, target)
             : `it is not imported for ${call.source.service}`
         const obstacle = obstacleIn(before) === undefined && obstacleIn(after)

@@ -2,34 +2,32 @@
  * POST /v1/isthmus/whatif: previews a change of config entries without storing it. Unlike `isthmus whatif`, this endpoint runs in the
  * server, so it tests only calls that the changed entries can affect, and fewer of them.
  */
+import type { Call as RevokedCall } from '../../../../../mesh/revocation/revocation.ts'
 import { plainText } from '../../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
-import type { History } from '../../../../../mesh/apply/history.ts'
 import { configEntryName } from '../../../../../mesh/validation/config-entry-check.ts'
 import { isConfigEntryKind, type ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
 import { restrictionWarnings } from '../../../../../mesh/validation/restrictions.ts'
 import { EntrySet, readEntry, type EntryName } from '../../../../../mesh/validation/entry-set.ts'
 import { routingText, type CallEnds, type Outcome } from '../../../../../mesh/explain/outcome.ts'
 import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../../../mesh/explain/what-if.ts'
-import { shown } from '../../../../../mesh/names/service-name.ts'
+import { nameKey, shown } from '../../../../../mesh/names/service-name.ts'
 import type { OutcomeJson, WhatIfAnswer } from '../../../../../wire/views/ui-views.ts'
 import { badRequest } from '../../errors.ts'
-import { handlerDemands, permissions } from '../../needs.ts'
+import { handlerDemands } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { readRegistrations } from '../../ui/registrations.ts'
 import { afterDeletion, hostSettingsNote, withHostSettings } from '../../../../state/catalog/entries/host-settings.ts'
 import { observedServices } from '../../../../state/catalog/observed-services.ts'
-import { readsStatus } from '../peering/status.ts'
 import { protocolNotes } from './protocol-notes.ts'
 import { warningsForWrite, warningSource } from './write-warnings.ts'
 import { nameNotes } from './whatif-names.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../../lib/time/slices.ts'
 import { previewWrite } from '../../../../../mesh/access/preview-write.ts'
-import { revocationsIn } from '../../../../../mesh/access/revocations.ts'
-import { mayReadHistory, viewerOf } from '../../../../operations/access/sharing-source.ts'
+import { readableRevocations } from '../../../../operations/access/sharing-source.ts'
 import { WhatIfRequest } from '../../../../../wire/api/config.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
@@ -38,17 +36,17 @@ async function preview(call: Call) {
   const { body, caller, agent, unfiltered } = call
   const change = decodeBody(body, WhatIfRequest, { prefix: 'Request decoding failed' })
   const count = change.write.length + change.delete.length
-  if (count === 0 || count > limits.entries) throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
+  const lifts = change.lifts.map(({ service, peer, caller }): RevokedCall => ({ kind: 'import', service: nameKey(service), peer, caller }))
+  if (count + lifts.length === 0 || count > limits.entries)
+    throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
   const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
   caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
-  const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName)
+  const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName, readableRevocations(call))
   const rests = remove.flatMap(each => afterDeletion(each.kind, unfiltered) ?? [])
-  const histories = change.lifts ? [] : revocationHistories(call)
-  const { after, notes } = previewWrite(before, {
+  const { after, notes } = previewWrite(before.withRevocations(before.revocations.lifting(lifts)), {
     write: [...write.map(each => withHostSettings(each, unfiltered)), ...rests],
     remove,
     datacenter: agent.config.datacenter,
-    revocations: revocationsIn(histories),
   })
   const registrations = readRegistrations(unfiltered).value
   const readable = (names: string[]) => caller.only(names, name => caller.may('service', 'read', name))
@@ -110,10 +108,6 @@ async function preview(call: Call) {
   } satisfies WhatIfAnswer)
 }
 
-function revocationHistories(call: Call): History[] {
-  return [...call.unfiltered.histories.values()].filter(({ id, marks }) => marks?.length && mayReadHistory(viewerOf(call), id))
-}
-
 function outcomeJson(outcome: Outcome): OutcomeJson {
   const { verdict, text, targets } = outcome
   return {
@@ -136,12 +130,6 @@ function nameOf({ kind, name }: { kind: string; name: string }): EntryName {
 }
 
 export const whatifRoutes: Route[] = [
-  route('GET', '/v1/internal/isthmus/revocations', {
-    scope: 'partition',
-    needs: permissions(readsStatus),
-    what: 'returns the histories that have revocations, for `isthmus whatif`',
-    handler: call => json(revocationHistories(call)),
-  }),
   route('POST', '/v1/isthmus/whatif', {
     scope: 'partition',
     needs: handlerDemands('what writing or deleting the entries needs'),

@@ -49,7 +49,7 @@ async function writeAll(call: Call) {
     }
   })
   const { deletions, kept } = prune ? await planPruning(call, writes) : { deletions: [], kept: [] }
-  const { changes, steps } = await written(call.agent.configEntries.writeAll(writes, deletions, { isDryRun: dryRun }))
+  const { changes, steps, revoked } = await written(call.agent.configEntries.writeAll(writes, deletions, { isDryRun: dryRun }))
 
   const changed = netChanges(changes)
   const warnings = currentActor()?.keptClosed?.splice(0) ?? []
@@ -70,7 +70,7 @@ async function writeAll(call: Call) {
     Kept: kept.map(({ kind, name, reason, isDrift }) => ({ Kind: kind, Name: name, Reason: reason, IsDrift: isDrift })),
     Steps: steps,
     Warnings: warnings.map(plainText),
-    Access: await (dryRun ? previewAccess(call, changes) : reportAccess(call)),
+    Access: await (dryRun ? previewAccess(call, changes, call.unfiltered.revocations().value.adding(revoked)) : reportAccess(call)),
     Commands: commandsIn(...advice),
   } satisfies WriteAllResult)
 }

@@ -55,11 +55,11 @@ async function offboard(call: Call) {
   if (request.dryRun) return json({ Removed, Warnings } satisfies Removal)
   // Delete the peering first, because that alone revokes all access.
   if (peering) await agent.peerings.delete(peer, uintParam(call.query, 'cas'))
-  // The groups go before the shares, because leaving a group may store revocations for the peer.
-  for (const group of groups)
-    if (!(await agent.configEntries.write(withoutPeer(group), group.modifyIndex, { revokes: true })))
-      throw new MeshError('conflict', `the sameness group ${group.name} was changed at the same time; repeat the command`)
+  // The shares go before the groups, so that the calls that a group has allowed are revoked too.
   await unshare(false)
+  for (const group of groups)
+    if (!(await agent.configEntries.write(withoutPeer(group), group.modifyIndex)))
+      throw new MeshError('conflict', `the sameness group ${group.name} was changed at the same time; repeat the command`)
   const { closed } = await unimport(false)
   await agent.drains.end({ peer })
   await agent.peerings.freeName(peer)

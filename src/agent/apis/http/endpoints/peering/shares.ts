@@ -1,7 +1,8 @@
 /** /v1/isthmus/shares: lists which peers can reach what, and changes exports and intentions in one transaction. */
+import { revocationsPath } from '../../../../../wire/sharing/revocations.ts'
 import { ShareRequest, sharesPath, UnshareRequest } from '../../../../../wire/sharing/shares.ts'
 import { resumeResources, share, unshare } from '../../../../operations/access/shares.ts'
-import { listShares } from '../../../../operations/access/sharing-source.ts'
+import { listRevocations, listShares } from '../../../../operations/access/sharing-source.ts'
 import { permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -27,6 +28,12 @@ export const shareRoutes: Route[] = [
     body: ShareRequest,
     what: 'shares services atomically; also needs intentions:write, and service:write for members or a Host',
     handler: put,
+  }),
+  route('GET', revocationsPath, {
+    scope: 'partition',
+    needs: permission('mesh', 'read'),
+    what: 'lists the revoked shares and imports; a share also needs intentions:read',
+    handler: call => json(listRevocations(call)),
   }),
   route('DELETE', sharesPath, {
     scope: 'partition',

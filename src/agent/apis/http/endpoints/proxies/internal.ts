@@ -62,7 +62,7 @@ import { isGranted, type Permission } from '../../../../../mesh/acl/permission.t
 import { deltasHeader, DeltaWriter } from '../../../../../wire/snapshots/snapshot-deltas.ts'
 import { snapshotText } from '../../../../../wire/snapshots/snapshot-text.ts'
 import { isTooOld, tooOldText } from '../../../../../lib/version.ts'
-import { capabilitiesOf, isXdsClient, protocolOf } from '../../../../../wire/snapshots/proxy-capabilities.ts'
+import { capabilitiesOf, isOutdated, isXdsClient, protocolOf } from '../../../../../wire/snapshots/proxy-capabilities.ts'
 import type { PartitionParts } from '../../parts.ts'
 import { proxyQueryRoutes } from './queries.ts'
 import { marksOf, recordHolder } from './record-holder.ts'
@@ -193,7 +193,7 @@ async function snapshot(call: Call): Promise<RawReply> {
         expose?.(hasChecks)
       }
       const names = parseNames(call.header(namesHeader))
-      const traits = { isLocalProxy, lacksHostSource: !capabilities.has('host-source') }
+      const traits = { isLocalProxy, lacksHostSource: !capabilities.has('host-source'), isOutdated: isOutdated(capabilities) }
       const stream = snapshots.stream(proxyId, send, { view, node, held: call.header(heldSnapshotHeader), names, ...traits })
       // The proxy was deregistered since the check above. It reconnects and then gets the error.
       if (!stream) return void response.end()

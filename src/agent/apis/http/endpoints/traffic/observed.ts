@@ -1,4 +1,5 @@
 /** Endpoints for the callers that sidecars have observed, and for the intentions that would allow them. */
+import { asWritten } from '../../../../../mesh/sharing/group-expansion.ts'
 import { encode } from '../../../../../lib/shape.ts'
 import { hostService } from '../../../../../mesh/catalog/single-host.ts'
 import { ServiceIntentions } from '../../../../../mesh/config/intention-entry.ts'
@@ -53,7 +54,7 @@ async function suggestions({ agent: { observations }, caller, query, unfiltered 
 function suggestEntries(tables: Tables, observed: readonly ObservedService[], withDenied: boolean): Suggestions {
   const found = observed.map(each => ({ service: each.service, ...missingSources(tables, each, withDenied) }))
   const Entries = found.flatMap(({ service, callers }) => {
-    const stored = tables.configEntry('service-intentions', service).value
+    const stored = asWritten(tables.configEntry('service-intentions', service).value)
     let entry = stored && (encode(ServiceIntentions, stored) as IntentionsEntry)
     for (const Name of callers) entry = JSON.parse(entryWithSource(entry, service, { Name, Action: 'allow' })) as IntentionsEntry
     return callers.length > 0 ? [entry!] : []

@@ -434,7 +434,7 @@ t.test('each folder imports only what its row in the table allows', t => {
 /** The subfolders of a folder, lowest first: each imports only those before it. `.` stands for the files beside them. */
 const layers = {
   'src/mesh':
-    'names filter config match catalog routing sharing acl peering snapshot failures telemetry diagnostics apply balance authorization plan edge validation envoy explain access',
+    'names filter config match catalog routing revocation sharing acl peering snapshot failures telemetry diagnostics apply balance authorization plan edge validation envoy explain access',
   'src/agent': 'lib state nodes identity config mesh operations client apis wiring .',
   'src/agent/state': 'store catalog audit backup kv',
   'src/agent/nodes': 'local servers agentless',

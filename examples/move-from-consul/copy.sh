@@ -18,9 +18,18 @@ if self=$(old 'acl/token/self' 2> /dev/null); then
 fi
 
 consul kv export -http-addr="$OLD" -token="$OLD_TOKEN" | isthmus kv import -
+# Consul has no revocations, so on the way back, those of isthmus are written as denials.
+saved=$(mktemp -d)
+trap 'rm -r "$saved"' EXIT
+if old isthmus/revocations > /dev/null 2>&1; then
+  ISTHMUS_HTTP_ADDR=$OLD ISTHMUS_HTTP_TOKEN=$OLD_TOKEN isthmus config list --output-dir "$saved" --with-revocations
+  mkdir -p "$saved/service-intentions" "$saved/exported-services"
+fi
 for kind in proxy-defaults mesh jwt-provider service-defaults service-resolver service-splitter service-router service-intentions exported-services \
   inline-certificate api-gateway http-route tcp-route ingress-gateway terminating-gateway; do
-  entries=$(old config/$kind)
+  if [[ $kind =~ intentions|exported && -d $saved/$kind ]]; then entries=$(find "$saved/$kind" -type f -exec cat {} + | jq -s .)
+  else entries=$(old config/$kind)
+  fi
   [ "$(jq length <<< "$entries")" = 0 ] || isthmus config write - <<< "$entries"
 done
 

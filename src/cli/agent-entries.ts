@@ -8,7 +8,6 @@ import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { apiPath } from '../api-client/api-path.ts'
 import { Revocations } from '../mesh/revocation/revocations.ts'
-import { revocationOfRow, type RevocationRow, revocationsPath } from '../wire/sharing/revocations.ts'
 import { withStoredTerms } from '../mesh/sharing/share-state.ts'
 import { listIfKnown } from './list-entries.ts'
 
@@ -48,13 +47,12 @@ export async function agentEntries(client: AgentClient, more: readonly ConfigEnt
   const datacenter = (chain ? client.parse(chain.body).Chain : client.parse(self.body).Config).Datacenter
   const defaultAction = (chain ?? self).headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
   const services = Object.keys(await read(client.json('GET', '/v1/catalog/services'))).filter(each => !each.endsWith('-sidecar-proxy'))
-  const rows = await revocationRows(client)
-  const revocations = new Revocations(rows?.map(revocationOfRow) ?? [])
+  const revocations = await agentRevocations(client)
   return {
     entries: new EntrySet([...entries, ...more], undefined, revocations),
     context: { datacenter, defaultAction },
     services,
-    lacksRevocations: !rows,
+    lacksRevocations: !revocations,
   }
 }
 
@@ -65,13 +63,14 @@ function withStrictDenials(entry: ConfigEntry): ConfigEntry {
 }
 
 /** Returns undefined if the token may not read the revocations. An agent without the route, such as Consul, has none. */
-export function revocationRows(client: AgentClient): Promise<RevocationRow[] | undefined> {
-  const reading = client.json('GET', revocationsPath).catch((error: unknown) => {
+export async function agentRevocations(client: AgentClient): Promise<Revocations | undefined> {
+  const reading = client.json('GET', '/v1/internal/isthmus/revocations').catch((error: unknown) => {
     if (statusOf(error) === 404) return []
     if (statusOf(error) === 403) return undefined
     throw error
   })
-  return doing('reading the revocations of the agent', reading)
+  const histories = await doing('reading the revocations of the agent', reading)
+  return histories && new Revocations(histories.flatMap(each => each.revocations ?? []))
 }
 
 /** Reads the config entries of gateways. They are parsed but not validated, because the API returns a certificate without its private key. */

@@ -1,4 +1,5 @@
 /** Finds existing uses of a service name in the catalog and in config entries. They are checked before a namespace may claim the name. */
+import { changeView } from '../agent/state/catalog/entries/change-view.ts'
 import type { Tables } from '../agent/state/catalog/tables/tables.ts'
 import { isObject } from '../lib/shape.ts'
 import { configEntryName } from '../mesh/validation/config-entry-check.ts'
@@ -70,7 +71,8 @@ export function foreignGrantTo(caller: string, namespace: string, own: Tables, p
     .value.find(entry => itemsOf(entry).some(item => isImport(item) && isForeign(entry, item, namespace)))
   if (imports) return `imported-services/${imports.name}`
   for (const tables of partitions)
-    for (const entry of tables.configEntries('service-intentions').value) {
+    // A revoked grant counts, because it applies again after a lift.
+    for (const entry of tables.configEntries('service-intentions').value.flatMap(({ name }) => changeView(tables).intentions(name) ?? [])) {
       const grants = entry.sources.filter(
         each =>
           !each.peer &&

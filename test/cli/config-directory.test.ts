@@ -279,12 +279,18 @@ void t.test('validate checks entries against each other without an agent', async
   t.match(await isthmus(['validate', ofAgent]), { code: 1, stderr: 'datacentre' }, "an agent's directory may have entries below it")
 })
 
-void t.test('config delete says that it has kept the denial of a revocation', async t => {
+void t.test('saved entries include the revocations only with a flag', async t => {
   const { run, write } = await scene(t)
   await write(directory(intentions('api', allow('*', { Peer: 'east' }))))
   await run(['unshare', 'api', '--with', 'web@east'])
-  const deleted = await run(['config', 'delete', '--kind', 'service-intentions', '--name', 'api'])
-  t.match(deleted, { code: 0, stdout: 'Config entry kept, at least in part: service-intentions/api', stderr: 'stays closed' })
+  const saved = async (...flags: string[]) => {
+    const path = join(directory(), 'saved')
+    const { stderr } = await run(['config', 'list', '--output-dir', path, ...flags])
+    const { Sources } = JSON.parse(readFileSync(join(path, 'service-intentions/api.json'), 'utf8'))
+    return { stderr, sources: Sources.map((each: any) => `${each.Name} ${each.Action}`).join() }
+  }
+  t.match(await saved(), { sources: /^\* allow$/, stderr: 'add --with-revocations' })
+  t.same(await saved('--with-revocations'), { sources: 'web deny,* allow', stderr: '' })
 })
 
 void t.test('whatif takes a directory', async t => {
@@ -293,7 +299,7 @@ void t.test('whatif takes a directory', async t => {
   t.match(await run(['whatif', directory(permitted, defaults('api'))]), { code: 0, stdout: /^web -> api GET \/a/m })
 })
 
-void t.test('whatif shows that a revoked caller stays closed, unless a command lifts the revocation', async t => {
+void t.test('whatif shows that a revoked caller stays closed', async t => {
   const { run, agent } = await scene(t)
   await run(['share', 'api', '--with', 'web@east', '--with', 'cron@east'])
   await run(['unshare', 'api', '--with', 'web@east'])
@@ -301,12 +307,8 @@ void t.test('whatif shows that a revoked caller stays closed, unless a command l
   const { stdout } = await run(['whatif', directory(reopening)])
   t.same(stdout.match(/^\S+(?= -> api)/gm), ['shop@east'])
   t.match(stdout, 'api for web@east was revoked, and stays closed')
-  const callers = async (Lifts: boolean) => {
-    const response = await fetch(`${agent.url}/v1/isthmus/whatif`, { method: 'POST', body: JSON.stringify({ Write: [reopening], Lifts }) })
-    return ((await response.json()) as WhatIfAnswer).Changed.map(each => each.Source).sort()
-  }
-  t.same(await callers(false), ['shop@east'], 'the endpoint agrees')
-  t.same(await callers(true), ['shop@east', 'web@east'])
+  const response = await fetch(`${agent.url}/v1/isthmus/whatif`, { method: 'POST', body: JSON.stringify({ Write: [reopening] }) })
+  t.match(((await response.json()) as WhatIfAnswer).Changed, { length: 1, 0: { Source: 'shop@east' } }, 'the endpoint agrees')
 })
 
 void t.test('a dry run names the clients of a gateway that gain or lose access', async t => {

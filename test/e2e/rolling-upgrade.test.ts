@@ -71,6 +71,33 @@ for (const first of ['exporter', 'importer']) {
   })
 }
 
+t.test('revocations hold through an upgrade, also at the proxies of the previous release', { skip }, async t => {
+  const { program, upgrade } = installed(t, released!)
+  const scene = await startTwoClusters({ program })
+  t.teardown(() => scene.stop())
+  const { east, west } = scene
+  const verdicts = async () => [
+    (await call(scene.apiPort, '/')).status === 200,
+    (await exchange(scene.dbPort, 'x').catch(messageOf)) === 'Xbye',
+  ]
+  const wildcard = [{ Name: '*', Peer: eastName, Action: 'allow' }]
+  await scene.intentions('api', wildcard)
+  await west.cli('unshare', 'api', '--with', `web@${eastName}`)
+  await east.cli('import', 'api@west', 'db@west', '--for', 'web')
+  await east.cli('unimport', 'db@west', '--for', 'web')
+  t.same(await verdicts(), [false, false], 'the previous release has closed both calls')
+  upgrade()
+  for (const cluster of [west, east]) await cluster.restartAgent()
+  await peeringActive(scene)
+  await scene.intentions('api', wildcard)
+  const Services = ['api', '*'].map(Name => ({ Name, Callers: ['web'] }))
+  await east.api('PUT', '/v1/config', { Kind: 'imported-services', Name: 'west', Services })
+  t.same(await verdicts(), [false, false], 'writes that grant them open neither')
+  await west.cli('share', 'api', '--with', `web@${eastName}`)
+  await east.cli('import', 'db@west', '--for', 'web')
+  t.same(await verdicts(), [true, true], 'the commands do')
+})
+
 t.test('a pair of hosts upgrades under load', { skip }, async t => {
   t.teardown(stopHosts)
   const { program, upgrade } = installed(t, released!)

@@ -94,7 +94,7 @@ t.test('removing a member from the resource revokes the callers that the group h
   await apply('isthmus', 'peerpolicies/west', { shareFrom: ['shop'] })
   await apply('shop', 'serviceintentions/api', intentions({ name: '*', peer: 'west', action: 'allow' }, { ...webOfGroup, action: 'deny' }))
   t.equal(await apply('isthmus', 'samenessgroups/g', group('north')), 'True')
-  t.equal(await status('shop', 'serviceintentions/api'), 'True')
+  t.match(await status('shop', 'serviceintentions/api'), /^True api for web@west was revoked/)
   t.same(callers(), ['*@west all', 'web@north denied', 'web@west denied'], "the revocation outlasts the controller's next pass")
 })
 
@@ -103,7 +103,7 @@ t.test('unshare closes one caller of one member, although a resource names the g
   await apply('isthmus', 'exportedservices/default', exported('api'))
   await apply('shop', 'serviceintentions/api', intentions(webOfGroup))
   t.match(await cli('unshare api --with web@west'), /^0 /)
-  t.equal(await status('shop', 'serviceintentions/api'), 'True')
+  t.match(await status('shop', 'serviceintentions/api'), /^True api for web@west was revoked/)
   t.same(callers(), ['web@north all', 'web@west denied'], 'the controller does not undo the revocation')
 })
 
@@ -162,7 +162,7 @@ t.test('a suspension cuts off one member, and no resource shares with it again',
   await apply('isthmus', 'exportedservices/default', exported('api'))
   await apply('shop', 'serviceintentions/api', intentions(webOfGroup))
   t.match(await cli('unshare --peer west'), /^0 /)
-  t.equal(await apply('shop', 'serviceintentions/api', intentions(webOfGroup, { ...webOfGroup, name: 'job' })), 'True')
+  t.match(await apply('shop', 'serviceintentions/api', intentions(webOfGroup, { ...webOfGroup, name: 'job' })), /^True/)
   const allowed = (service?: string) => callers(service).filter(each => each.endsWith(' all'))
   t.same(allowed(), ['job@north all', 'web@north all'], 'the other member keeps its access, and later sources skip the suspended one')
   t.equal(await status('isthmus', 'exportedservices/default'), 'True', 'the export to the group stays')
@@ -171,7 +171,7 @@ t.test('a suspension cuts off one member, and no resource shares with it again',
   t.match(await apply('isthmus', 'serviceintentions/db', { destination: { name: 'db' }, sources: [webOfGroup] }), 'True')
   t.same(allowed('db'), ['web@north all'], 'the intention for another service skips the suspended member too')
   t.match(await apply('isthmus', 'exportedservices/default', exported('api', 'db')), suspended)
-  t.same(exports(), ['api to north', 'api to west'], 'no other service is exported to the group')
+  t.same(exports(), ['api to north'], 'no other service is exported to the group, and api is withheld from west')
   t.match(await apply('isthmus', 'samenessgroups/other', group('west')), suspended, 'the peer joins no other group')
 
   await cli('share --resume west')

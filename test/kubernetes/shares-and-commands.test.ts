@@ -141,7 +141,7 @@ t.test('a share that was restored by hand gives way to its resource at the resum
   await apply('shop', 'shares/api', { with: ['web@west'], paths: ['/v1'] })
   const limited = callers()
   await cli('unshare --peer west')
-  t.match(await cli('share api db --with web@west'), /^0 [^]*only the terms of this command/)
+  t.match(await cli('share api db --with web@west --replace'), /^0 [^]*does not follow Kubernetes resources/)
   t.same(callers(), ['web@west all'])
   await cli('share --resume west')
   t.match(await status('shop', 'shares/api'), /^True/)
@@ -163,9 +163,9 @@ t.test('unshare SERVICE --peer suspends that service, also while Kubernetes is u
   api.failing = undefined
   t.match(await status('isthmus', 'shares/both'), /^False .*no Kubernetes resource shares api with west/)
   t.match(await status('isthmus', 'shares/both'), /db for web@west was revoked, and stays closed/)
-  t.same(callers('db'), [], 'the resource does not reopen it')
+  t.same(callers('db'), ['web@west denied'], 'the resource does not reopen it')
   await cli('unshare db --with web@west --lift')
-  await eventually(() => callers('db').length > 0)
+  await eventually(() => callers('db').join() === 'web@west all')
   t.same(exports(), ['db to west'])
 })
 

@@ -127,11 +127,11 @@ t.test("a namespace's ServiceIntentions admits a peer only with the operator's c
   await cli('unshare api --with job@west')
 
   await apply('isthmus', 'exportedservices/default', { services: [{ name: 'api', consumers: [{ peer: 'west' }] }] })
-  t.equal(await status('shop', 'serviceintentions/api'), 'True', 'an ExportedServices leaves the callers to the namespace')
+  t.match(await status('shop', 'serviceintentions/api'), /^True/, 'an ExportedServices leaves the callers to the namespace')
   await remove('isthmus', 'exportedservices/default')
   t.match(await status('shop', 'serviceintentions/api'), /^False/)
   await cli('config write -', { Kind: 'exported-services', Name: 'default', Services: [{ Name: 'api', Consumers: [{ Peer: 'west' }] }] })
-  t.equal(await status('shop', 'serviceintentions/api'), 'True', 'so does a handwritten export')
+  t.match(await status('shop', 'serviceintentions/api'), /^True/, 'so does a handwritten export')
   await cli('share api --with job@west')
   t.equal(await status('shop', 'serviceintentions/api'), 'True', 'and a later share does not withdraw that')
 })

@@ -59,8 +59,8 @@ t.test('a group is written, exported to and allowed', { skip }, async t => {
   const written = Sources.map(({ Name, Peer, SamenessGroup, Action }) => `${Name} ${Peer ?? SamenessGroup ?? 'local'} ${Action}`)
   t.same(
     written.sort(),
-    ['web local allow', 'web north deny', 'web regions deny'],
-    "Unshare revokes one member, the caller leads to the group's source, and the local source is unchanged",
+    ['web local allow', 'web regions deny'],
+    "Unshare changes no source, the caller leads to the group's source, and the local source is unchanged",
   )
 
   const ExpiresAt = new Date().toISOString()

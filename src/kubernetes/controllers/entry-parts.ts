@@ -4,9 +4,9 @@
  * are too large for one (see `changeClaimed`).
  */
 import { storedEntriesOf } from '../../agent/state/catalog/entries/changed-tables.ts'
-import { originKey } from '../../mesh/authorization/effective-access.ts'
-import { coversService } from '../../mesh/names/imported-hosts.ts'
-import type { Call } from '../../mesh/revocation/revocation.ts'
+import { shareCall } from '../../mesh/access/revoked-shares.ts'
+import { memberCaller } from '../../mesh/apply/history.ts'
+import { type Call, type Calls, covers } from '../../mesh/revocation/revocation.ts'
 import { staysClosedNotes } from '../../mesh/access/revocation-text.ts'
 import { WrittenAccess } from '../../mesh/access/written-access.ts'
 import { serviceOfMember } from '../../mesh/sharing/share-members.ts'
@@ -121,26 +121,29 @@ export class EntryParts {
     const write = () => configEntries.items.changeClaimed(view => (outcome = this.#merge(id, plan, view)).changes)
     const kind = [...entryKinds, ...sharingKinds].find(each => id.startsWith(`${each.kind.toLowerCase()}/`))!
     if (outcome.changes.length > 0) await writeEntries(this.#scope, kind, id.slice(id.indexOf('/') + 1), operation, write)
-    return { ...outcome, problems: [...outcome.problems, ...this.#revokedNotes(outcome.parts)] }
+    const revoked = this.#revokedNotes(outcome.parts)
+    return { problems: [...outcome.problems, ...revoked.problems], notes: [...outcome.notes, ...revoked.notes] }
   }
 
-  /** Names the revoked calls that a resource's own items allow. Its entries may also have the items of others. */
-  #revokedNotes(parts: readonly Part[]): string[] {
+  /**
+   * Names the revoked calls that a resource's own items allow. An item for that very call has no effect, which is a problem. A wildcard or a
+   * sameness group still applies to the other callers, so it gets only a note.
+   */
+  #revokedNotes(parts: readonly Part[]): { problems: string[]; notes: string[] } {
     const { tables } = this.#scope.parts
     const revocations = tables.revocations().value
-    if (revocations.all.length === 0) return []
+    if (revocations.all.length === 0) return { problems: [], notes: [] }
     const access = new WrittenAccess(storedEntriesOf(tables, this.#scope.cluster.agent.config.datacenter))
-    const grants = (item: Item, { service, peer, caller }: Call) => {
-      if (item.type === 'import') return coversService(item.service, service) && [caller, '*'].includes(item.caller ?? '')
-      if (item.type === 'export')
-        return isSameName(item.service, service) && item.peer === peer && serviceOfMember(changeView(tables), service)
-      const source = item.type === 'source' && grantsAccess(item.source) && item.source
-      return source && (source.samenessGroup || originKey(source) === peer) && [caller, '*'].includes(source.name)
+    const [named, covered]: [Call[], Call[]] = [[], []]
+    for (const part of parts) {
+      const granted = part.items.flatMap(item => callsOfItem(item, part.name, changeView(tables)))
+      for (const call of access.revokedGrants(revocations, [part])) {
+        const own = granted.filter(each => covers(each, call))
+        if (own.length > 0) (own.some(each => covers(call, each)) ? named : covered).push(call)
+      }
     }
-    const calls = parts
-      .values()
-      .flatMap(part => access.revokedGrants(revocations, [part]).filter(call => part.items.some(each => grants(each, call))))
-    return staysClosedNotes(calls, tables.partitionName).map(plainText)
+    const textsOf = (calls: readonly Call[]) => staysClosedNotes(calls, tables.partitionName).map(plainText)
+    return { problems: textsOf(named), notes: textsOf(covered) }
   }
 
   #merge(id: string, plan: Plan, view: ChangeView) {
@@ -184,6 +187,15 @@ export class EntryParts {
     const [settings] = itemsOf(configEntries.validated(ServiceDefaults.parse({ kind, name, protocol })))
     return settings?.type === 'settings' ? settings.fields : undefined
   }
+}
+
+/** Returns the calls that an item of the entry `name` grants. The peer `*` stands for the members of a sameness group. */
+function callsOfItem(item: Item, name: string, view: ChangeView): Calls[] {
+  if (item.type === 'import') return item.caller ? [{ service: nameKey(item.service), peer: name, caller: item.caller }] : []
+  if (item.type === 'export')
+    return item.peer && serviceOfMember(view, item.service) ? [shareCall(item.service, { name: memberCaller, peer: item.peer })] : []
+  if (item.type !== 'source' || !grantsAccess(item.source)) return []
+  return [{ ...shareCall(name, item.source), ...(item.source.samenessGroup && { peer: '*' }) }]
 }
 
 /**

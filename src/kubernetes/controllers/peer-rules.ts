@@ -3,6 +3,7 @@
  * PeerPolicy the namespaces that may share with a peer or import from it. A suspension, which `isthmus unshare --peer` creates to revoke a
  * peer's access, overrides all resources. A sameness group is checked member by member, as if the resource named each of them.
  */
+import { shareCall } from '../../mesh/access/revoked-shares.ts'
 import { plainText } from '../../lib/text/advice.ts'
 import { namesLeadingTo } from '../../agent/state/catalog/entries/chains.ts'
 import type { ChangeView } from '../../agent/state/catalog/entries/change-view.ts'
@@ -114,8 +115,8 @@ export class PeerRules {
   }
 
   /**
-   * Returns the sources by which an item grants access: its own, or one for each member of its sameness group. A member is left out if a
-   * command has overridden the group for it, as `unshare` does. Sources of resources do not count, because the same write may remove them.
+   * Returns the sources by which an item grants access: its own, or one for each member of its sameness group. A member is left out if it is
+   * suspended and revoked, or a command has overridden the group for it. Sources of resources do not count, because the same write may remove them.
    */
   #grantsOf(service: string, { source }: SourceItem): IntentionSource[] {
     if (!grantsAccess(source)) return []
@@ -123,7 +124,10 @@ export class PeerRules {
     const stored = this.#view.entry('service-intentions', service)
     const overriding = (stored?.sources ?? []).filter(each => !each.samenessGroup && isOfCommand(stored, { type: 'source', source: each }))
     const entry = ServiceIntentions.parse({ kind: 'service-intentions', name: service })
-    return this.#view.expand({ ...entry, sources: [...overriding, source] }).sources.filter(each => groupOf(each) && grantsAccess(each))
+    const { sources } = this.#view.expand({ ...entry, sources: [...overriding, source] })
+    const isCutOff = (each: IntentionSource) =>
+      each.peer && this.#suspension(service, each.peer) && this.#view.revocations.closing(shareCall(service, each))
+    return sources.filter(each => groupOf(each) && grantsAccess(each) && !isCutOff(each))
   }
 
   #grantRefusal(service: string, item: SourceItem, grant: IntentionSource): string | undefined {

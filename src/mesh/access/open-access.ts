@@ -1,4 +1,5 @@
 /** Finds the calls that are still allowed after a revocation. Each finding comes with the command that revokes the access. */
+import { isDerived, type StoredSource } from '../sharing/share-state.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { type Advice, advise } from '../../lib/text/advice.ts'
 import { auditMeta } from '../authorization/intention-sources.ts'
@@ -46,10 +47,11 @@ export function changedRules(before: readonly Rule[], after: readonly Rule[]): R
   return after.filter(each => !isSameJson(former.get(ruleKey(each)), each.source))
 }
 
-/** The rules that were removed, and the new denials. */
+/** The rules that were removed, and the new denials. Lifting a revocation removes no rule. */
 export function revokedRules(before: readonly Rule[], after: readonly Rule[]): Rule[] {
   const present = new Set(after.map(ruleKey))
-  return [...before.filter(each => !present.has(ruleKey(each))), ...changedRules(before, after).filter(each => !grantsAccess(each.source))]
+  const denials = changedRules(before, after).filter(({ source }) => !grantsAccess(source) && !(source as StoredSource).copiedFrom)
+  return [...before.filter(each => !present.has(ruleKey(each)) && !isDerived(each.source)), ...denials]
 }
 
 /** Lists everything that currently lets the caller reach the service. Both names may be `*`. */

@@ -10,7 +10,7 @@ import { membersOf, serviceOfMember } from '../sharing/share-members.ts'
 import { expiryOf, hasExpired, type StoredSource, wasDenied } from '../sharing/share-state.ts'
 import { grantOf, grantsAccess, type PeerCaller, type ShareEntries, withIntentions } from '../sharing/shares.ts'
 import { revocationsOf } from '../revocation/closed-calls.ts'
-import { type Call, type Calls, commonCalls, type Revocation } from '../revocation/revocation.ts'
+import { type Call, type Calls, commonCalls, covers, type Revocation } from '../revocation/revocation.ts'
 import type { Revocations } from '../revocation/revocations.ts'
 
 export interface UnshareScope {
@@ -53,7 +53,8 @@ export function revokedShares(entries: ShareEntries, unshared: Unshared, request
       const [access, call] = [before.of(caller, service), shareCall(service, caller)]
       const own = sourcesFrom(asWritten(entries.intentions(service)), caller).find(isSame)
       const isRemoved = own !== undefined && !unshared.removed.get(nameKey(service))?.sources.includes(own)
-      const hadAccess = isRemoved || passesAnywhere(access) || relifted.some(each => each.caller === call.caller && each.peer === call.peer)
+      const hadShare = isRemoved || (own && wasDenied(own) && named.some(each => covers(shareCall(service, each), call)))
+      const hadAccess = hadShare || passesAnywhere(access) || relifted.some(each => each.caller === call.caller && each.peer === call.peer)
       if (!denied.some(isSame) && (!hadAccess || passesAnywhere(after.of(caller, service)))) continue
       const former = formerTermsOf(isRemoved ? own : access.own.source)
       closed.push({ ...call, ...(former && { former }), ...(denied.some(isSame) && { isOverriding: true }) })

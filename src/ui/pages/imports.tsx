@@ -21,10 +21,11 @@ function Terms({ Peer, Share, Access, Limits, PeerLimits }: ImportRow) {
   return <>{visible([Access, Limits, PeerLimits && `cluster: ${PeerLimits}`].filter(Boolean).join('; '))}</>
 }
 
-function Caller({ Caller: name, Consent, IsFromAllPeers }: ImportRow) {
+function Caller({ Caller: name, Consent, IsFromAllPeers, IsRevoked }: ImportRow) {
   return (
     <>
-      {name && <Name service={name} peer="" />} {Consent === 'refused' && <Status of="deny">Not imported</Status>}
+      {name && <Name service={name} peer="" />}{' '}
+      {Consent === 'refused' && <Status of="deny">{IsRevoked ? 'Revoked' : 'Not imported'}</Status>}
       {IsFromAllPeers && <span class="muted">from all peers</span>}
     </>
   )

@@ -105,15 +105,13 @@ export function IntentionTable({ only }: { only?: (source: Source, destination: 
 
 function Decision({ entry, source }: { entry: Intentions; source: Source }) {
   const { Action } = source
-  if (useExpiredAt(entry.Name, source)) return <Status of="deny">Expired</Status>
-  if (entry.Meta?.['isthmus-audit'] === 'true' && Action !== 'allow') return <Audited entry={entry} source={source} />
-  return Action ? <Status of={Action} /> : <Status of="depends">Per request</Status>
-}
-
-/** Audit mode does not apply to a revoked share, which only the share's state reveals. */
-function Audited({ entry, source }: { entry: Intentions; source: Source }) {
   const share = usePartner(source.Peer ?? '')?.Shares.find(row => row.Service === entry.Name && row.Caller === source.Name)
-  return share?.State === 'denied' ? <Status of="deny" /> : <Status of="warning">Audit only</Status>
+  if (useExpiredAt(entry.Name, source)) return <Status of="deny">Expired</Status>
+  if (share?.IsRevoked) return <Status of="deny">Revoked</Status>
+  // Audit mode does not apply to a strict denial, which only the share's state reveals.
+  if (entry.Meta?.['isthmus-audit'] === 'true' && Action !== 'allow')
+    return share?.State === 'denied' ? <Status of="deny" /> : <Status of="warning">Audit only</Status>
+  return Action ? <Status of={Action} /> : <Status of="depends">Per request</Status>
 }
 
 function rulesOf(entry: Intentions, { Name: caller, Peer, Action, Permissions = [], ExpiresAt }: Source): string[] {

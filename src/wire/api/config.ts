@@ -1,4 +1,5 @@
 /** The requests and responses of the routes for config entries and discovery chains. */
+import type { History } from '../../mesh/apply/history.ts'
 import type { RevocationRow } from '../sharing/revocations.ts'
 import * as z from 'zod'
 import type { ConfigEntryKind, configEntryKinds } from '../../mesh/config/config-entry.ts'
@@ -71,6 +72,7 @@ export interface ConfigApi {
   'GET /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
   'POST /v1/discovery-chain/*': { response: Wire<typeof ChainAnswer> }
   'PUT /v1/isthmus/config': { request: typeof WriteAllRequest; response: WriteAllResult }
+  'GET /v1/internal/isthmus/revocations': { response: History[] }
   'GET /v1/isthmus/revocations': { response: RevocationRow[] }
   'POST /v1/isthmus/whatif': { request: typeof WhatIfRequest; response: WhatIfAnswer }
 }

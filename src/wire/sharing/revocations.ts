@@ -1,6 +1,6 @@
 /** The rows of GET /v1/isthmus/revocations. */
 import { commandsIn } from '../../lib/text/advice.ts'
-import { originKey, originOfKey } from '../../mesh/authorization/effective-access.ts'
+import { originOfKey } from '../../mesh/authorization/effective-access.ts'
 import type { Calls, Revocation } from '../../mesh/revocation/revocation.ts'
 import { liftCommand, revokedCallsText } from '../../mesh/access/revocation-text.ts'
 
@@ -36,13 +36,4 @@ export function revocationRow(revocation: Revocation, partition: string): Revoca
   const { kind: Kind, except = [], by: By, at: At } = revocation
   const Command = commandsIn(liftCommand(revocation, partition))![0]!
   return { Kind, ...rowOf(revocation), Except: except.map(rowOf), By, At, Text: revokedCallsText(revocation), Command }
-}
-
-export function revocationOfRow(row: RevocationRow): Revocation {
-  const callsOf = ({ Service, Peer: peer, Partition: partition, Caller }: CallsRow) => ({
-    service: Service,
-    peer: originKey({ peer, partition }),
-    caller: Caller,
-  })
-  return { kind: row.Kind, ...callsOf(row), except: row.Except.length > 0 ? row.Except.map(callsOf) : undefined, by: row.By, at: row.At }
 }

@@ -108,9 +108,9 @@ export function countText(count: number, noun: string): string {
 }
 
 /** Says what the caller of a share may do now. */
-export function shareAccessText({ State, Access, Exported, Limits, Suspension }: ShareRow): string {
+export function shareAccessText({ State, Access, Exported, Limits, Suspension, IsRevoked }: ShareRow): string {
   if (Suspension) return `${Suspension.Text}; ${Suspension.Advice}`
-  if (State === 'expired' || State === 'denied') return State
+  if (State === 'expired' || State === 'denied') return IsRevoked ? 'revoked' : State
   const access = State === 'audited' ? 'open: the denial is only audited' : Access
   return [!Exported && 'not exported', access, Limits].filter(Boolean).join('; ')
 }

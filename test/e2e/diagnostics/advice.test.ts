@@ -314,7 +314,7 @@ const failOnly = (pattern = /^$/) =>
 
 async function reset(): Promise<void> {
   // These two requests lift all revocations.
-  await east.api('PUT', 'isthmus/imports', { Services: ['*@west'], Callers: ['*'] })
+  await east.api('PUT', 'isthmus/imports', { Services: ['*@west', 'api@west', 'files@west'], Callers: ['*', 'web', 'job'] })
   await west.api('DELETE', 'isthmus/shares', { Peers: ['east', 'acme'], Lift: true })
   await east.api('DELETE', 'config/imported-services/west')
   await west.api('DELETE', 'config/service-intentions/*')

@@ -43,7 +43,6 @@ interface Case {
 }
 
 const limits = '--path /v1 --method GET --for 30d'
-const limitsAgain = { PATH: '/v1', METHOD: 'GET', DURATION: '30d' }
 const usual = new Set(['in', 'out'].flatMap(way => [`${way} host read`, `${way} web read`, `${way} web admin`]))
 const expiring = /host@\S+ +GET \/v1, GET \/v1\/\* +- +20/
 const certificate = () => `@${file(issue('billing').cert)}`
@@ -60,7 +59,6 @@ function casesAt(at: Site, other: Site): Record<string, Case> {
       isCore: true,
       steps: [`unshare api --with host@${peer}`, `why host@${peer} api GET /v1`],
       advice: /to share it again/,
-      fill: limitsAgain,
       before: /in host read/,
       shows: ['share api', expiring],
     },
@@ -68,9 +66,8 @@ function casesAt(at: Site, other: Site): Record<string, Case> {
       isCore: true,
       steps: [`unshare --peer ${peer}`, `why web@${peer} api GET /v1`],
       advice: /to share it again/,
-      fill: limitsAgain,
       before: /in (host read|web)/,
-      after: /in (host read|web admin)/,
+      after: /in host read/,
     },
     'why, for a request outside a share': {
       isCore: true,
@@ -227,7 +224,7 @@ function casesAt(at: Site, other: Site): Record<string, Case> {
       isCore: true,
       steps: [newGuest(), 'share api --with billing@shop', 'guest update shop --remove-caller billing'],
       advice: /to end them/,
-      shows: ['share api', /^(?!.*billing)/s],
+      shows: ['share api', /^(?!.*\napi +billing)/s],
       undo: ['guest delete shop'],
     },
     'invite, for a name with access': {
@@ -235,7 +232,7 @@ function casesAt(at: Site, other: Site): Record<string, Case> {
       steps: ['share api --with web@former', 'invite former'],
       advice: /or first run/,
       later: ['invite former'],
-      shows: ['share api', /^(?!.*former)/s],
+      shows: ['share api', /^(?!.*\napi +\S+@former)/s],
       undo: ['peering offboard --name former'],
     },
     'partition create, for a token': {
@@ -269,8 +266,6 @@ const differOnly = (at: Site, pattern = /^$/) =>
 async function reset(at: Site, { name: peer }: Site): Promise<void> {
   await at.must(`share api --with web@${peer} --replace`)
   await at.must(`share api --with host@${peer} --replace ${limits}`)
-  // The first import lifts all revocations, which would keep the entry from being deleted.
-  await at.must(`import *@${peer} --for *`)
   await at.must(`config delete --kind imported-services --name ${peer}`)
   await at.must(`import api@${peer} --for web,host`)
   if (at === acme) await at.must(`import api@${peer} --listen ${at.ports.host}`)
@@ -305,14 +300,6 @@ for (const [at, other] of [
     })
   }
 }
-
-await t.test('the step for a revoked share does not run without terms', async t => {
-  t.teardown(() => reset(acme, plain))
-  await acme.must('unshare api --with plain')
-  const text = await acme.must('why host@plain api GET /v1')
-  t.equal((await acme.exactly(advised(text, /to share it again/))).code, 1, 'it is refused as printed')
-  t.match(await acme.follow(text, /next/), /- Sources: .*"PathExact":"\/v1".*"ExpiresAt"/, 'the other command shows the former terms')
-})
 
 await t.test('a host of up gets a port from resolve and load', async t => {
   t.teardown(() => reset(acme, plain))

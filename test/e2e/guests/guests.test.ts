@@ -358,7 +358,7 @@ await t.test("clients that are refused do not use up a guest's connections", asy
     t.equal(await within('the stream ends', stream.ended), 'cut', 'deleting the guest cuts its streams')
     agent.destroy()
   }
-  t.notMatch((await must('share')).stdout, /limited/, 'and removes its shares')
+  t.notMatch((await must('share')).stdout, /^api +\w+@limited/m, 'and removes its shares')
 })
 
 await t.test('gateways present a certificate from files, and follow its renewal', async t => {

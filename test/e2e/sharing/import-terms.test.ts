@@ -107,6 +107,7 @@ await t.test('without an export, the call says whether the share expired or was 
   t.match(await run(east, 'check'), 'its upstream api@west: the share expired', 'and by check')
   await run(east, 'unimport', 'api@west')
   await run(east, 'import', 'a*@west', '--for', 'web')
+  await run(east, 'import', 'api@west', '--for', 'web')
   t.equal((await run(east, 'check')).match(/api@west.*the share expired/g)?.length, 1, 'once, also under a pattern')
   await east.restartAgent()
   t.match(await run(east, 'import', 'api@west'), /api@west +web +- +expired/, 'the importer remembers it')

@@ -1,4 +1,5 @@
 // The importer's consent, with real processes. The peer allows every caller, so only the imports of east can refuse a call.
+import type { RevocationRow } from '../../../src/wire/sharing/revocations.ts'
 import { once } from 'node:events'
 import { writeFile } from 'node:fs/promises'
 import { connect, type Socket } from 'node:net'
@@ -160,9 +161,10 @@ await t.test('a program under run --as confirms, and is named if it does not', a
   await until('it closes the connection when it runs again', () => Promise.resolve(/^closed$/m.test(job.log())))
 })
 
-/** Deletes an entry, after lifting the revocations that would keep it. */
+/** Deletes an entry, after lifting the revocations of its peer. */
 async function remove(name: string): Promise<string> {
-  await run('import', `*@${name}`, '--for', '*')
+  const { json } = await east.api('GET', '/v1/isthmus/revocations')
+  for (const { Command } of (json as RevocationRow[]).filter(each => each.Peer === name)) await run(...Command.slice(1))
   return run('config', 'delete', '--kind', 'imported-services', '--name', name)
 }
 

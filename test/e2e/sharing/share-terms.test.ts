@@ -65,7 +65,7 @@ await t.test('a denial never lapses into access', async t => {
   t.match(await row('news'), { Access: /^expired/ }, 'denied before the expiry')
   for (const service of ['maps', 'news']) {
     await cli(`unshare ${service} --with web@east`)
-    t.match(await row(service), { Access: /^denied$/ }, 'unshare leaves the denial')
+    t.match(await row(service), { Access: /\(denied/ }, 'unshare leaves the denial')
   }
 })
 

@@ -345,7 +345,7 @@ await t.test("a peer cannot evade the gateway's limits with the server name of a
 
 await t.test('unshare revokes, also beside a wildcard', async t => {
   await must('share one --with *@north')
-  t.match((await must('unshare one --with web@north')).stdout, '+ service-intentions/one: web@north (denied)')
+  t.match((await must('unshare one --with web@north')).stdout, '- service-intentions/one: web@north (all)')
   await becomes(north.one, 403)
   t.match(await cli('unshare aip'), { code: 1, stderr: /nothing was revoked/ })
   await must('services unexport --name rpc --consumer-peers north')

@@ -13,7 +13,11 @@ function passing(entries: Consent[], caller = 'web'): string[] {
 
 t.same(passing([{ name: '*', services: all }]), ['api@west', 'db@east'], 'the entry * keeps its wildcard')
 t.same(passing([{ name: 'west', services: all }]), ['db@east'], "a peer's own entry loses it")
-t.same(passing([{ name: 'west', services: [...all, { name: 'api', callers: ['web'] }] }]), ['api@west', 'db@east'], 'and keeps named imports')
+t.same(
+  passing([{ name: 'west', services: [...all, { name: 'api', callers: ['web'] }] }]),
+  ['api@west', 'db@east'],
+  'and keeps named imports',
+)
 t.same(passing([]), ['db@east'], 'a missing entry counts as such a wildcard')
 t.same(passing([{ name: 'west', services: all }], 'job'), ['db@west', 'api@west', 'db@east'], 'another caller loses nothing')
 t.same(passing([], 'job'), ['db@west', 'api@west', 'db@east'], 'also without an entry')

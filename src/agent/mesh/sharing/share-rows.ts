@@ -123,7 +123,10 @@ function* rowsOfEntry(
   const rows: ShareRow[] = []
   for (const source of entry.sources) {
     if (!source.peer || !isWanted(source.peer)) continue
-    rows.push(row(entry.name, source.peer, effectiveColumns(view.access.of(source, entry.name), view), storedColumns(entry, source)))
+    const access = view.access.of(source, entry.name)
+    // A copy that a revocation has needed is no share.
+    if ((source as StoredSource).copiedFrom && !access.isOpen) continue
+    rows.push(row(entry.name, source.peer, effectiveColumns(access, view), storedColumns(entry, source)))
     yield
   }
   return rows

@@ -3,6 +3,7 @@
  * stays if another writer owns it, or if its deletion would open access or change how a running service is called. A route is different:
  * deleting a broken one always lets more calls pass, so it stays only if calls would escape a restriction.
  */
+import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
 import { chainKinds } from '../../../mesh/routing/routed-names.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import { mapInSlices } from '../../../lib/time/slices.ts'
@@ -52,7 +53,7 @@ export async function planPruning(call: AccessRequest, writes: readonly (EntryWr
   const listed = new Set(writes.map(each => entryKey(each.name)))
   const by = viewerOf(call)
   const pending = new Map<Deletion, ConfigEntry>()
-  for (const entry of stored.configEntries().value)
+  for (const entry of stored.configEntries().value.map(asWritten))
     if (!listed.has(entryKey(writeOf(entry))) && mayDelete(by, entry))
       pending.set({ ...writeOf(entry), entry: undefined, cas: entry.modifyIndex }, entry)
 

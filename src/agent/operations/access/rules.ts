@@ -20,7 +20,7 @@ export function accessRules(tables: Tables, { acl, config }: Pick<AccessParts, '
     access: new PartnerAccess(entries, { defaultAction: acl.defaultIntentionPolicy }),
     mayRead,
     get intentions() {
-      return tables.configEntries('service-intentions').value.filter(each => mayRead(each.name))
+      return tables.enforcedIntentions().value.filter(each => mayRead(each.name))
     },
     get observed() {
       return new Map([...observedServices(tables).namespaces].filter(([name]) => mayRead(name)))

@@ -44,7 +44,7 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const registered = needsMesh ? await registeredServices(client) : undefined
     const found = await runInSlices(whatIf(entries, after, services, { ...cluster, registered }, scopeOf(entries, after, services)))
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
-    if (lacksRevocations) notes.push('revocations were ignored, because this token lacks mesh:read')
+    if (lacksRevocations) notes.push('revocations were ignored, because this token lacks mesh:read or peering:read')
     const warnings = [...notes, ...restrictionWarnings(entries, after)]
     const isInconclusive = found.changed.length === 0 && gapsOf(found).length > 0
     if (format === 'json') {

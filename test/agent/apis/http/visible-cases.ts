@@ -339,6 +339,7 @@ export const visibleCases: VisibleCase[] = [
     rows: (json: { views: Record<string, { value?: Json }> }) => (json.views['key?name=a/x']!.value ? [['a/x', ['key:read:a/x']]] : []),
   },
   { route: '/v1/internal/isthmus/revocations', needs: ['mesh:read', 'peering:read'] },
+  { route: '/v1/isthmus/revocations', needs: ['mesh:read'] },
   {
     method: 'POST',
     route: '/v1/isthmus/whatif',

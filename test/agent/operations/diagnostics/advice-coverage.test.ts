@@ -160,7 +160,7 @@ const testFiles = words(`
   e2e/sharing/apply
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/mesh/traffic/lost-servers agent/mesh/traffic/targets
   e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move agent/mesh/dns/loopback agent/mesh/peering/partner-meta
-  e2e/peering/token-mix-ups`)
+  e2e/peering/token-mix-ups cli/revocations`)
 const command =
   /(?<!of |this )isthmus (?!has no )((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/

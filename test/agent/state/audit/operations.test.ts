@@ -227,7 +227,11 @@ t.test('nodes, shares and partitions, also through a client agent', async t => {
   t.same(await news(4), [...changes('share', root, 'create', 'create'), ...changes('share expiry', 'the server', 'delete', 'update')])
   await relayed.cli('share api --with web@east --for 30d')
   await relayed.cli('unshare api')
-  t.same(await news(), [...changes('share renewal', root, 'create', 'update'), ...changes('unshare', root, 'delete', 'delete')])
+  t.same(await news(), [
+    ...changes('share renewal', root, 'create', 'update'),
+    ...changes('unshare', root, 'delete', 'delete'),
+    `unshare: create revocation share api@east by ${root}`,
+  ])
   t.equal((await log()).at(-1)!.Actor.From, 'node host')
 
   await ask('PUT', '/v1/partition', { Name: 'shop' })

@@ -35,7 +35,11 @@ export class VisibleGateways {
   constructor(call: ViewCall, reads: ReadSet) {
     this.#call = call
     this.#reads = reads
-    this.entries = new EntrySet(reads.read(call.agent.tables.configEntries()), call.unfiltered.partitionName)
+    this.entries = new EntrySet(
+      reads.read(call.agent.tables.configEntries()),
+      call.unfiltered.partitionName,
+      reads.read(call.unfiltered.revocations()),
+    )
     this.#sources = sourcesIn(new EntrySet(reads.read(call.unfiltered.configEntries()), call.unfiltered.partitionName))
   }
 

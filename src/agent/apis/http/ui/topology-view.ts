@@ -28,7 +28,7 @@ const maxNeighbours = 100
 export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   const { agent, unfiltered, caller, query } = call
   const self = { service: query.get('name'), peer: query.get('peer') }
-  const entries = new EntrySet(reads.read(unfiltered.configEntries()), unfiltered.partitionName)
+  const entries = new EntrySet(reads.read(unfiltered.configEntries()), unfiltered.partitionName, reads.read(unfiltered.revocations()))
   const outcomes = new Outcomes(entries, {
     datacenter: agent.config.datacenter,
     defaultAction: agent.acl.defaultIntentionPolicy,

@@ -1,4 +1,5 @@
 /** The table of the web UI's views. Each needs the permissions of the public endpoint that has the same data. */
+import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { encode } from '../../../../lib/shape.ts'
 import { managementAuthorizer } from '../../../../mesh/acl/authorizer.ts'
@@ -144,7 +145,7 @@ export const views: { [Name in ViewName]: View<Views[Name]> } = {
     isEdited: true,
     needs: query => readPermissions(kindOf(query), query.get('name')),
     read({ agent, query }, reads) {
-      const entry = reads.read(agent.tables.configEntry(kindOf(query), query.get('name')))
+      const entry = asWritten(reads.read(agent.tables.configEntry(kindOf(query), query.get('name'))))
       return entry ? entryJson(entry) : null
     },
   },

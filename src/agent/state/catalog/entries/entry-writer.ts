@@ -2,6 +2,7 @@
  * Writes and deletes whole config entries. An entry is validated by itself and together with the others, and is then stored as it was
  * written. Writing an identical entry changes nothing.
  */
+import type { Revocations } from '../../../../mesh/revocation/revocations.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { nextSlice } from '../../../../lib/time/slices.ts'
 import type { Change } from '../../../../mesh/access/entry-changes.ts'
@@ -93,9 +94,11 @@ export class EntryWriter {
     const completed = writes.map(({ entry, isComplete }) => keepRestrictions(isComplete ? undefined : storedOf(entry), entry))
     await this.#store.hooks.reviewAccess?.(completed, deletions)
     await pause()
+    const revocations = this.#store.tables.revocations().value
     const outcome = await this.#write(writes, deletions, isDryRun)
     await pause()
-    if (outcome) this.#noteRevokedGrants([...writes.map(each => writeOf(each.entry)), ...deletions], outcome, isDryRun)
+    if (outcome)
+      this.#noteRevokedGrants([...writes.map(each => writeOf(each.entry)), ...deletions], isDryRun ? outcome.changes : [], revocations)
     return outcome
   }
 
@@ -134,11 +137,11 @@ export class EntryWriter {
   }
 
   /** Gives the actor a note for each revoked call that the written entries allow, also if they were stored already. */
-  #noteRevokedGrants(written: readonly EntryName[], { changes }: WriteOutcome, isDryRun: boolean): void {
+  #noteRevokedGrants(written: readonly EntryName[], unstored: readonly Change[], revocations: Revocations): void {
     const { tables, datacenter } = this.#store
-    const [notes, revocations] = [currentActor()?.keptClosed, tables.revocations().value]
+    const notes = currentActor()?.keptClosed
     if (!notes || revocations.all.length === 0) return
-    const access = new WrittenAccess(storedEntriesOf(isDryRun ? changedTables(tables, changes) : tables, datacenter))
+    const access = new WrittenAccess(storedEntriesOf(changedTables(tables, unstored), datacenter))
     notes.push(...staysClosedNotes(access.revokedGrants(revocations, written), tables.partitionName))
   }
 

@@ -2,7 +2,7 @@
 import { revokedKinds, withStoredDenials } from '../../../../mesh/access/stored-denials.ts'
 import { encodeConfigEntry } from '../../../../wire/views/config-entry-json.ts'
 import { printWarnings } from '../../../access-report.ts'
-import { agentEntries, revocationRows } from '../../../agent-entries.ts'
+import { agentEntries, agentRevocations } from '../../../agent-entries.ts'
 import { existsSync, mkdirSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { apiPath } from '../../../../api-client/api-path.ts'
@@ -50,7 +50,7 @@ export async function listEntries(call: AgentCall<ListFlags>): Promise<void> {
     throw new UserError(`Failed to save the entries in ${outputDir}: ${messageOf(error)}`, 1, { cause: error })
   }
   if (keys.length > 0) printNotes(context, [`the agent returns no private key, so these are not saved: ${listed(keys.map(labelOf))}`])
-  if (!flags.withRevocations && (await revocationRows(client))?.length !== 0) printWarnings(call, [revocationWarning])
+  if (!flags.withRevocations && (await agentRevocations(client))?.all.length !== 0) printWarnings(call, [revocationWarning])
   say(context, `Config entries saved in ${outputDir}: ${saved.length}`)
 }
 
@@ -59,7 +59,7 @@ const revocationWarning =
 
 async function withDenials({ client }: AgentCall, given: readonly Record<string, unknown>[]): Promise<Record<string, unknown>[]> {
   const { entries, lacksRevocations } = await agentEntries(client)
-  if (lacksRevocations) throw new UserError('--with-revocations needs a token with mesh:read')
+  if (lacksRevocations) throw new UserError('--with-revocations needs a token with mesh:read and peering:read')
   const others = given.filter(each => !revokedKinds.some(kind => kind === each['Kind']))
   return [...others, ...withStoredDenials(entries.inPartition(client.partition)).map(each => ({ ...encodeConfigEntry(each) }))]
 }

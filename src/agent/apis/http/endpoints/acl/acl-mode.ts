@@ -90,7 +90,7 @@ async function report(call: Call) {
       Rules: policyFor(permissions, present),
     }
   })
-  const intentions = call.unfiltered.configEntries('service-intentions').value
+  const intentions = call.unfiltered.enforcedIntentions().value
   // List only calls that depend on the default policy. If an intention decides a call, both defaults give the same result.
   const isOpen = ({ source, destination }: RecordedDenials['calls'][number]) =>
     isConnectionAllowed(intentions, source, destination, 'allow') !== isConnectionAllowed(intentions, source, destination, 'deny')

@@ -2,6 +2,7 @@
  * POST /v1/isthmus/whatif: previews a change of config entries without storing it. Unlike `isthmus whatif`, this endpoint runs in the
  * server, so it tests only calls that the changed entries can affect, and fewer of them.
  */
+import { readsStatus } from '../peering/status.ts'
 import type { Call as RevokedCall } from '../../../../../mesh/revocation/revocation.ts'
 import { plainText } from '../../../../../lib/text/advice.ts'
 import { writePermissions } from '../../../../../mesh/acl/entry-permissions.ts'
@@ -14,7 +15,7 @@ import { affectedNames, breaks, gapsOf, requestText, whatIf } from '../../../../
 import { nameKey, shown } from '../../../../../mesh/names/service-name.ts'
 import type { OutcomeJson, WhatIfAnswer } from '../../../../../wire/views/ui-views.ts'
 import { badRequest } from '../../errors.ts'
-import { handlerDemands } from '../../needs.ts'
+import { handlerDemands, permissions } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
@@ -27,7 +28,7 @@ import { nameNotes } from './whatif-names.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../../lib/time/slices.ts'
 import { previewWrite } from '../../../../../mesh/access/preview-write.ts'
-import { readableRevocations } from '../../../../operations/access/sharing-source.ts'
+import { mayReadHistory, readableRevocations, viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { WhatIfRequest } from '../../../../../wire/api/config.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
@@ -130,6 +131,15 @@ function nameOf({ kind, name }: { kind: string; name: string }): EntryName {
 }
 
 export const whatifRoutes: Route[] = [
+  route('GET', '/v1/internal/isthmus/revocations', {
+    scope: 'partition',
+    needs: permissions(readsStatus),
+    what: 'returns the histories that have revocations, for `isthmus whatif`',
+    handler: call =>
+      json(
+        [...call.unfiltered.histories.values()].filter(({ id, revocations }) => revocations?.length && mayReadHistory(viewerOf(call), id)),
+      ),
+  }),
   route('POST', '/v1/isthmus/whatif', {
     scope: 'partition',
     needs: handlerDemands('what writing or deleting the entries needs'),

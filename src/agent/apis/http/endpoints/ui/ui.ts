@@ -145,7 +145,7 @@ async function gatewayIntentions(call: Call) {
   const reading = await blockingRead(call, () =>
     readTogether(reads => {
       const names = new Set(gatewayServices(call.unfiltered, call.rest, reads).map(row => row.service))
-      return listIntentions(reads.read(call.unfiltered.configEntries('service-intentions'))).filter(each => names.has(each.destinationName))
+      return listIntentions(reads.read(call.unfiltered.enforcedIntentions())).filter(each => names.has(each.destinationName))
     }),
   )
   return json(

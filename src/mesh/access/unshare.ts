@@ -92,8 +92,8 @@ function deniedNames({ name, peer }: PeerCaller, service: string, before: Partne
     .map(each => each.caller)
   if (name === '') {
     // A denial of `*` does not outrank the sources that name a caller at this service: those of groups, and denials in audit mode.
-    const own = sourcesFrom(after.entries.intentions(service), { peer }).map(each => each.name)
-    return passing.length > 0 ? ['*', ...passing.map(each => each.name).filter(each => own.includes(each))] : []
+    const own = new Set(sourcesFrom(after.entries.intentions(service), { peer }).map(each => each.name))
+    return passing.length > 0 ? ['*', ...passing.map(each => each.name).filter(each => own.has(each))] : []
   }
   if (passesAnywhere(after.of({ name, peer }, service)) || passing.some(each => isSameName(each.name, name))) return [name]
   if (name !== '*') return []

@@ -146,8 +146,8 @@ async function simulate(seed: number, olderSteps: number, counts: Record<string,
     )
   }
 
-  let revoked: Revoked[] = []
-  let backup = { saved: (await store.list('')).entries, revoked }
+  const revoked: Revoked[] = []
+  let backup = { saved: (await store.list('')).entries, revoked: copyOf(revoked) }
   /** `isVague` is for a request whose effect on overlapping revocations is not specified. */
   function lift(lifted: Calls, isVague = false): void {
     for (const each of revoked.filter(({ named }) => covers(named, lifted)))
@@ -265,12 +265,12 @@ async function simulate(seed: number, olderSteps: number, counts: Record<string,
         await configEntries.write(
           parse({ kind: 'sameness-group', name: 'all', includeLocal, members: members.map(each => ({ peer: each })) }),
         )
-        const left = [
+        const left = new Set([
           ...(stored?.members.flatMap(each => (members.includes(each.peer!) ? [] : each.peer!)) ?? []),
           ...(stored?.includeLocal && !includeLocal ? [''] : []),
-        ]
+        ])
         const after = passing(enforced(), defaultAction, administer)
-        for (const call of calls.filter(each => each.kind === 'share' && left.includes(each.peer))) {
+        for (const call of calls.filter(each => each.kind === 'share' && left.has(each.peer))) {
           check(couldAdminister.has(call) || !after.has(call), 'gains nothing by leaving its group', call)
           revoked.push({
             named: { ...call, service: 'none' },
@@ -294,7 +294,7 @@ async function simulate(seed: number, olderSteps: number, counts: Record<string,
         const saved = backup.saved.map(({ key, value }) => ({ key, value: Buffer.from(value) }))
         for (const ops of (await restoreWrites({ plan, saved, present, datacenter: 'dc1' })).steps)
           if (ops.length > 0) await tables.reached((await store.txn({ ops })).revision)
-        revoked = [...revoked, ...copyOf(backup.revoked)]
+        revoked.push(...copyOf(backup.revoked))
       },
     }
     const writer = pick(...Object.keys(writers), 'write', 'write', 'write', 'share', 'share', 'unshare')

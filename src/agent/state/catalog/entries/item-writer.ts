@@ -277,7 +277,7 @@ export class ItemWriter {
 }
 
 function withRevision<E>(computed: Computed<E>): Exclude<Computed<E>, E[]> {
-  return (Array.isArray(computed) ? { entries: computed } : computed) as Exclude<Computed<E>, E[]>
+  return Array.isArray(computed) ? { entries: computed } : computed
 }
 
 function revised(stored: Revocations, { revokes = [], lifts = [], offboarded }: Revision): Revocations {

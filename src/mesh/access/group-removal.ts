@@ -3,7 +3,7 @@ import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Entries } from './entry-changes.ts'
 import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
 import { withDenied } from './unshare.ts'
-import { type Access, originKey } from '../authorization/effective-access.ts'
+import type { Access } from '../authorization/effective-access.ts'
 import { membersOnlyIn, type SamenessGroup } from '../config/sameness-group.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import { asWritten, groupsNamedBy } from '../sharing/group-expansion.ts'
@@ -52,7 +52,7 @@ export function revocationsForRemoval(stored: Entries, next: SamenessGroup, revo
   if (closed.length === 0) return []
   const withDenials = afterRemoval(new Map(denied.map(({ entry, callers }) => [nameKey(entry.name), withDenied(entry, callers)])))
   const services = closed.some(each => each.service === '*') ? written.services : closed.map(each => each.service)
-  return revocationsOf({ closed, open: openCalls(accessIn(withDenials), services, removed.map(originKey), revocations) })
+  return revocationsOf({ closed, open: openCalls([after, accessIn(withDenials)], services, closed, revocations) })
 }
 
 function isRestricted({ requests, source }: Access): boolean {

@@ -1,5 +1,5 @@
 /** Computes the revocations of shares, by comparing the access before a command with the access that it is to leave. */
-import { PartnerAccess, passesAnywhere } from './partner-access.ts'
+import { type NameAccess, PartnerAccess, passesAnywhere } from './partner-access.ts'
 import type { Unshared } from './unshare.ts'
 import { memberCaller } from '../apply/history.ts'
 import { type Caller, originKey, originOfKey, sourcesFrom } from '../authorization/effective-access.ts'
@@ -67,20 +67,26 @@ export function revokedShares(entries: ShareEntries, unshared: Unshared, request
   const services = closed.some(each => each.service === '*') ? ['*', ...request.allServices()] : [...callersByService.keys()]
   const named = [...callersByService].flatMap(([service, own]) => own.map(each => shareCall(isForAll ? '*' : service, each)))
   const distinct = new Map(named.map((each): [string, Calls] => [JSON.stringify(each), each]))
-  return revocationsOf({ closed, open: openCalls(after, services, peers, revocations), named: [...distinct.values()] })
+  return revocationsOf({ closed, open: openCalls([before, after], services, closed, revocations), named: [...distinct.values()] })
 }
 
-/** Lists the calls of these origins that pass, for the exceptions of new revocations. */
+/**
+ * Lists the calls that stay open, for the exceptions of the `closed` calls. A call that loses the service's own instances is not among
+ * them, even if a route still leads it to another service, because an exception would open both.
+ */
 export function openCalls(
-  access: PartnerAccess,
+  [before, after]: readonly [PartnerAccess, PartnerAccess],
   services: readonly string[],
-  origins: readonly string[],
+  closed: readonly Call[],
   revocations: Revocations,
 ): Call[] {
+  const origins = [...new Set(closed.map(each => each.peer))].map(originOfKey)
+  // Such a caller may pass a service by that service's wildcard, where no intention names it.
+  const closedForAll = closed.flatMap(({ service, peer, caller }) => (service === '*' ? { ...originOfKey(peer), name: caller } : []))
+  const isLost = ({ own, caller, name }: NameAccess) => own.requests === 'none' && before.direct.of(caller, name).requests !== 'none'
   return [...new Set(services.map(nameKey))].flatMap(service =>
-    origins
-      .flatMap(origin => access.ofOrigin(originOfKey(origin), service))
-      .flatMap(each => (passesAnywhere(each) ? shareCall(service, each.caller) : []))
+    [...origins.flatMap(origin => after.ofOrigin(origin, service)), ...closedForAll.map(each => after.of(each, service))]
+      .flatMap(each => (passesAnywhere(each) && !isLost(each) ? shareCall(service, each.caller) : []))
       .filter(call => !revocations.closing(call)),
   )
 }

@@ -93,6 +93,17 @@ t.test('a service without an entry gets none by a revocation', async t => {
   t.match(await read('config/service-intentions'), { length: 1 })
 })
 
+t.test("revoking the share of the service `*` leaves a caller the services' own shares, and no more", async t => {
+  const { intentions, write, remove, unshare, open } = await scene(t)
+  await intentions('*', allow('web'))
+  await intentions('db', allow('*'))
+  await write({ Kind: 'service-resolver', Name: 'api', Redirect: { Service: 'db' } })
+  await unshare({ ...web, Services: ['*'] })
+  await remove('service-resolver/api')
+  await intentions('*', allow('web'))
+  t.same([open('db', 'web'), open('api', 'web')], [['web'], []])
+})
+
 t.test('a share lifts only the revocation that it names', async t => {
   const { share, unshare, open } = await scene(t)
   for (const caller of ['web', 'job', 'cron']) await share('api', `${caller}@east`)

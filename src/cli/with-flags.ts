@@ -1,5 +1,8 @@
 /** Adds connection flags such as --http-addr to the `isthmus` commands in a message, so that the user can paste and run them. */
-import { type AdviceText, commandLine } from '../lib/text/advice.ts'
+import type { CliContext } from './context.ts'
+import { readCommandsHeader } from '../lib/text/commands-header.ts'
+import { type Answer, warnOf } from '../api-client/client.ts'
+import { type AdviceText, commandLine, withCommands } from '../lib/text/advice.ts'
 import { UserError } from '../lib/user-error.ts'
 
 /** The agent whose advice is printed. */
@@ -28,4 +31,9 @@ export function errorWithFlags(error: unknown, adviser: Adviser): unknown {
   for (let each = error; each instanceof UserError; each = each.cause) commands.push(...(each.commands ?? []))
   if (error instanceof UserError) error.message = withFlags({ text: error.message, commands }, adviser)
   return error
+}
+
+/** Prints the warning of a response, if it has one, with the flags on the commands that it advises. */
+export function printWarning(answer: Pick<Answer, 'headers'>, label: string, call: Adviser & { context: CliContext }): void {
+  warnOf(answer, label, call.context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), call))
 }

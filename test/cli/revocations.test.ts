@@ -61,6 +61,13 @@ t.test('a local caller that no intention names', async t => {
   t.match([await run('intention check web api'), await run('intention check web db')], [/^Allowed/, /^Denied/])
 })
 
+t.test('an intention for a revoked local caller', async t => {
+  const { run, follow } = await scene(t)
+  await run('unshare api --with default/web')
+  await follow(await run('intention create web api'), 'stays closed')
+  t.match(await run('intention check web api'), /^Allowed/)
+})
+
 t.test('a local caller behind a route', async t => {
   const { run, write, follow } = await scene(t)
   await write({ Kind: 'service-resolver', Name: 'api', Redirect: { Service: 'next' } })

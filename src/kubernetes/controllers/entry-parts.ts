@@ -142,7 +142,7 @@ export class EntryParts {
         if (own.length > 0) (own.some(each => covers(call, each)) ? named : covered).push(call)
       }
     }
-    const textsOf = (calls: readonly Call[]) => staysClosedNotes(calls, tables.partitionName).map(plainText)
+    const textsOf = (calls: readonly Call[]) => staysClosedNotes(calls, revocations, tables.partitionName).map(plainText)
     return { problems: textsOf(named), notes: textsOf(covered) }
   }
 

@@ -1,4 +1,6 @@
 /** Finds the calls that are still allowed after a revocation. Each finding comes with the command that revokes the access. */
+import { shareCall } from './revoked-shares.ts'
+import type { Revocations } from '../revocation/revocations.ts'
 import { isDerived, type StoredSource } from '../sharing/share-state.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { type Advice, advise } from '../../lib/text/advice.ts'
@@ -47,10 +49,12 @@ export function changedRules(before: readonly Rule[], after: readonly Rule[]): R
   return after.filter(each => !isSameJson(former.get(ruleKey(each)), each.source))
 }
 
-/** The rules that were removed, and the new denials. Lifting a revocation removes no rule. */
-export function revokedRules(before: readonly Rule[], after: readonly Rule[]): Rule[] {
+/** The rules that were removed, and the new denials. A lift removes no rule, and a denial of a call that was revoked `already` is not new. */
+export function revokedRules(before: readonly Rule[], after: readonly Rule[], already: Revocations): Rule[] {
   const present = new Set(after.map(ruleKey))
-  const denials = changedRules(before, after).filter(({ source }) => !grantsAccess(source) && !(source as StoredSource).copiedFrom)
+  const isNew = ({ service, source }: { service: string; source: StoredSource }) =>
+    !source.copiedFrom && !(source.revocation && already.closing(shareCall(service, source)))
+  const denials = changedRules(before, after).filter(each => !grantsAccess(each.source) && isNew(each))
   return [...before.filter(each => !present.has(ruleKey(each)) && !isDerived(each.source)), ...denials]
 }
 

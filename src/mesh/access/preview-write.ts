@@ -23,5 +23,5 @@ export function previewWrite(stored: EntrySet, { write, remove, datacenter }: Wr
   const after = stored.changed(write, remove).withRevocations(revocations.adding(added))
   const written = [...write.map(entry => ({ kind: entry.kind, name: configEntryName(entry) })), ...remove]
   const closed = new WrittenAccess(entriesIn(after, datacenter)).revokedGrants(revocations, written)
-  return { after, notes: staysClosedNotes(closed, partition).map(plainText) }
+  return { after, notes: staysClosedNotes(closed, revocations, partition).map(plainText) }
 }

@@ -10,7 +10,7 @@ import { membersOf, serviceOfMember } from '../sharing/share-members.ts'
 import { expiryOf, hasExpired, type StoredSource, wasDenied } from '../sharing/share-state.ts'
 import { grantOf, grantsAccess, type PeerCaller, type ShareEntries, withIntentions } from '../sharing/shares.ts'
 import { revocationsOf } from '../revocation/closed-calls.ts'
-import { type Call, type Calls, commonCalls, covers, type Revocation } from '../revocation/revocation.ts'
+import { type Call, type Calls, commonCalls, covers, type FormerTerms, type Revocation } from '../revocation/revocation.ts'
 import type { Revocations } from '../revocation/revocations.ts'
 
 export interface UnshareScope {
@@ -56,7 +56,7 @@ export function revokedShares(entries: ShareEntries, unshared: Unshared, request
       const hadShare = isRemoved || (own && wasDenied(own) && named.some(each => covers(shareCall(service, each), call)))
       const hadAccess = hadShare || passesAnywhere(access) || relifted.some(each => each.caller === call.caller && each.peer === call.peer)
       if (!denied.some(isSame) && (!hadAccess || passesAnywhere(after.of(caller, service)))) continue
-      const former = formerTermsOf(isRemoved ? own : access.own.source)
+      const former = isRemoved ? formerTermsOf(own) : formerTermsOf(access.own.source, { isInherited: true })
       closed.push({ ...call, ...(former && { former }), ...(denied.some(isSame) && { isOverriding: true }) })
     }
   }
@@ -101,7 +101,7 @@ function closedMembers(entries: ShareEntries, { exports }: Unshared, service: st
   )
 }
 
-export function formerTermsOf(source: StoredSource | undefined): Revocation['former'] {
+export function formerTermsOf(source: StoredSource | undefined, marks: Pick<FormerTerms, 'isInherited'> = {}): Revocation['former'] {
   if (!source || wasDenied(source) || !(grantsAccess(source) || hasExpired(source))) return undefined
   const grant = grantOf(source)
   if (!grant) return 'unknown'
@@ -110,5 +110,5 @@ export function formerTermsOf(source: StoredSource | undefined): Revocation['for
     limits: grant.limits,
     expiresAt: expiryOf(source),
   }
-  return Object.values(terms).some(Boolean) ? terms : undefined
+  return Object.values(terms).some(Boolean) ? { ...terms, ...marks } : undefined
 }

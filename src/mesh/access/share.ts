@@ -2,6 +2,7 @@
  * Computes the changes of config entries that create or change shares: the exports and intentions, and the entries for the shared service's
  * members (sharing/share-members.ts) and Host header.
  */
+import { ownFormerTerms } from '../revocation/revocation.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { MeshError } from '../../lib/errors.ts'
 import { advised, isthmus } from '../../lib/text/advice.ts'
@@ -52,7 +53,7 @@ export function share(entries: ShareEntries, services: readonly string[], caller
         ? inherited
           ? undefined
           : formerSource(entries, service, caller, terms)
-        : sources[at]
+        : withFormerLimits(entries, service, caller, sources[at])
       const kept = inherited
         ? {
             ...inherited,
@@ -104,6 +105,17 @@ function formerSource(entries: ShareEntries, service: string, caller: PeerCaller
   )
 }
 
+/**
+ * A config write keeps the quota and the expiry that it omits, and a revocation in between must not lose them. So if a file has granted a
+ * revoked call again, sharing it restores those two.
+ */
+function withFormerLimits(entries: ShareEntries, service: string, caller: PeerCaller, source?: IntentionSource): StoredSource | undefined {
+  const call = shareCall(service, caller)
+  const former = ownFormerTerms(entries.revocations?.closing(call), call)
+  if (!former || !source || !grantsAccess(source)) return source
+  return deniedIfExpired({ ...source, limits: source.limits ?? former.limits, expiresAt: source.expiresAt ?? former.expiresAt }, Date.now())
+}
+
 /** Returns the intentions without their strict denials, in which the sources that those have overridden apply again. */
 function withoutStrictDenials(entries: ShareEntries, service: string): GroupedEntries {
   const changed = [service, '*'].flatMap(name => {
@@ -136,6 +148,9 @@ export function inheritedSource(entries: ShareEntries, service: string, caller: 
     !permissionsOf(terms) &&
     (terms.expiresAt || Object.values(terms.limits ?? {}).some(each => each !== undefined))
   if (terms.replace || !(wasEnded || setsOnlyLimits)) return undefined
+  const revocation = entries.revocations?.closing(shareCall(service, caller))
+  // The caller's own share has restricted it in spite of that wildcard, and does so again.
+  if (revocation?.isOverriding && ownFormerTerms(revocation, shareCall(service, caller))) return undefined
   const entry = entries.intentions(service)
   const ofPeer = sourcesFrom(entry, caller)
   if (ofPeer.some(each => isCaller(each, caller) && (grantsAccess(each) || hasExpired(each)))) return undefined

@@ -20,7 +20,10 @@ export interface Call extends Calls {
   kind: 'share' | 'import'
 }
 
-export type FormerTerms = Pick<IntentionSource, 'permissions' | 'limits' | 'expiresAt'>
+export interface FormerTerms extends Pick<IntentionSource, 'permissions' | 'limits' | 'expiresAt'> {
+  /** Set if the caller had these terms by a wildcard, and not by a share of its own. */
+  isInherited?: boolean | undefined
+}
 
 export interface Revocation extends Call {
   /** The calls within a wildcard that stay open: they had a share of their own, or a command has lifted the revocation for them. */
@@ -52,6 +55,12 @@ function coversTarget(wide: Calls, { peer, service }: Calls): boolean {
 
 export function closes(revocation: Pick<Revocation, keyof Calls | 'except'>, call: Calls): boolean {
   return coversAnyCase(revocation, call) && !revocation.except?.some(each => covers(each, call))
+}
+
+/** Returns the restrictions of the call's own share, if the revocation has removed one. */
+export function ownFormerTerms(revocation: Revocation | undefined, call: Calls): FormerTerms | undefined {
+  const former = revocation && covers(call, revocation) ? revocation.former : undefined
+  return former === 'unknown' || former?.isInherited ? undefined : former
 }
 
 /** Returns the calls that are in both sets, with the caller's spelling of `b`. */

@@ -166,17 +166,20 @@ export function renewalAdvice(entry: ServiceIntentions, source: IntentionSource,
 /** How to share a revoked call again, on its former terms. */
 export function reshareAdvice(
   service: string,
-  { name, peer }: PeerCaller,
-  { former }: Revocation,
+  caller: PeerCaller,
+  revocation: Revocation,
   { isHttp, flags }: { isHttp: boolean; flags: string[] },
 ): AdviceText {
-  const share = (...terms: string[]) => isthmus`share ${service} --with ${name}@${peer} ${[...flags, ...terms]}`
-  if (former === 'unknown') {
-    const stated = share(...(isHttp ? ['--path', 'PATH', '--method', 'METHOD'] : ['--replace']), '--for', 'DURATION')
-    return advised`"${isthmus`audit service-intentions ${service}`}" shows the former terms; to share it again, state each that is to apply: ${stated}`
-  }
-  const hasPassed = Date.parse(former?.expiresAt ?? '') <= Date.now()
-  return advised`to share it again${former ? ' on its former terms' : ''}: ${hasPassed ? share('--for', '30d') : share()}`
+  if (revocation.former !== 'unknown')
+    return advised`to share it again${revocation.former ? ' on its former terms' : ''}: ${reshareCommand(service, caller, revocation, flags)}`
+  const terms = [...(isHttp ? ['--path', 'PATH', '--method', 'METHOD'] : ['--replace']), '--for', 'DURATION']
+  const stated = reshareCommand(service, caller, revocation, [...flags, ...terms])
+  return advised`"${isthmus`audit service-intentions ${service}`}" shows the former terms; to share it again, state each that is to apply: ${stated}`
+}
+
+export function reshareCommand(service: string, { name, peer }: PeerCaller, { former }: Revocation, flags: string[] = []): AdviceText {
+  const hasPassed = former !== 'unknown' && Date.parse(former?.expiresAt ?? '') <= Date.now()
+  return isthmus`share ${service} --with ${name}@${peer} ${[...flags, ...(hasPassed ? ['--for', '30d'] : [])]}`
 }
 
 /** Returns the time until the source's expiry, as a value for `--for`. */

@@ -2,7 +2,7 @@
 import { commandsIn } from '../../lib/text/advice.ts'
 import { originOfKey } from '../../mesh/authorization/effective-access.ts'
 import type { Calls, Revocation } from '../../mesh/revocation/revocation.ts'
-import { liftCommand, revokedCallsText } from '../../mesh/access/revocation-text.ts'
+import { reopenCommand, revokedCallsText } from '../../mesh/access/revocation-text.ts'
 
 export const revocationsPath = '/v1/isthmus/revocations'
 
@@ -34,6 +34,6 @@ export function revocationRow(revocation: Revocation, partition: string): Revoca
     return { Service: service, Peer, Partition, Caller: caller }
   }
   const { kind: Kind, except = [], by: By, at: At } = revocation
-  const Command = commandsIn(liftCommand(revocation, partition))![0]!
+  const Command = commandsIn(reopenCommand(revocation, revocation, partition))![0]!
   return { Kind, ...rowOf(revocation), Except: except.map(rowOf), By, At, Text: revokedCallsText(revocation), Command }
 }

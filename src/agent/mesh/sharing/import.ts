@@ -117,7 +117,7 @@ function staysRevokedNotes({ targets, callers }: Import, tables: Tables): string
   const next = tables.revocations().value.lifting(currentActor()?.claimedFile ? [] : named)
   const overlaps = next.imports.flatMap(revocation => named.flatMap(each => commonCalls(revocation, each) ?? []))
   const calls = overlaps.map((each): Call => ({ kind: 'import', ...each })).filter(each => next.closing(each))
-  return staysClosedNotes(calls, tables.partitionName).map(plainText)
+  return staysClosedNotes(calls, next, tables.partitionName).map(plainText)
 }
 
 function withImports(stored: StoredImports, { peer, services }: ImportTarget, request: Import): ImportedServices[] {

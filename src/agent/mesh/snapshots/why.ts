@@ -3,7 +3,7 @@
  * the proxies do, with the registrations, entries and peers they came from. Read-only.
  */
 import { liftCommand } from '../../../mesh/access/revocation-text.ts'
-import { revokedText } from '../../../mesh/revocation/revocation.ts'
+import { ownFormerTerms, revokedText } from '../../../mesh/revocation/revocation.ts'
 import { shareCall } from '../../../mesh/access/revoked-shares.ts'
 import { WrittenAccess } from '../../../mesh/access/written-access.ts'
 import { storedEntriesOf } from '../../state/catalog/entries/changed-tables.ts'
@@ -227,7 +227,7 @@ function endedShare({ tables, datacenter }: SnapshotContext, service: string, ca
   const text = `the call was ${revokedText(revocation)}`
   const written = new WrittenAccess(storedEntriesOf(tables, datacenter))
   const isExported = () => isExportedToPeer(written.entries.get('exported-services', tables.partitionName), service, peer!)
-  if (!peer || (written.allows(call) && isExported()))
+  if (!peer || (written.allows(call) && isExported() && !ownFormerTerms(revocation, call)))
     return {
       text,
       next: advised`to let the intentions decide again: ${liftCommand(revocation.service === nameKey(service) && called !== service ? revocation : call, tables.partitionName)}`,

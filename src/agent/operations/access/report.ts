@@ -95,7 +95,7 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
   const reexported = exportedAfter.filter(({ service, to }) => to.peer && !wasExported.has(`${service} ${originKey(to)}`))
   const ofDeleted = peers.flatMap(peer => [...namesExportedTo(tables.configEntry('exported-services', call.partition).value, peer)])
   const changed = [...changedRules(before, after), ...changedRules(after, before)]
-  const revoked = revokedRules(before, after)
+  const revoked = revokedRules(before, after, revocations[0])
 
   const called = [...intentions.map(([old, next]) => (old ?? next)!.name), ...(known?.concerned?.services ?? [])]
   const exported = tables.configEntry('exported-services', call.partition).value

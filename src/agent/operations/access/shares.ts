@@ -1,7 +1,10 @@
 /** The operations `share` and `unshare`. Each stores its change, and returns its differences, its warnings and its access report. */
+import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
+import { chainKinds } from '../../../mesh/routing/routed-names.ts'
 import { withChanges } from '../../../mesh/access/entry-changes.ts'
 import { enforcedEntries } from '../../../mesh/authorization/enforced-entries.ts'
-import { staysClosedNotes } from '../../../mesh/access/revocation-text.ts'
+import { discardedTermsNotes, staysClosedNotes } from '../../../mesh/access/revocation-text.ts'
 import { shareCall } from '../../../mesh/access/revoked-shares.ts'
 import { WrittenAccess } from '../../../mesh/access/written-access.ts'
 import type { PeerCaller } from '../../../mesh/sharing/shares.ts'
@@ -40,6 +43,8 @@ import type { AccessRequest } from './request.ts'
 const resumeWarning =
   'all resources for this peer then apply, also those that were added since; list them with: kubectl get shares,serviceintentions,exportedservices -A'
 
+const nothingOpens = advised`this opens no call, because the config entries allow none of them; to allow one: ${isthmus`share SERVICE --with CALLER@PEER`}`
+
 export async function share(call: AccessRequest, request: Share): Promise<{ result: ShareResult; changes: ShareChange[] }> {
   const { dryRun, hosted } = request
   // Only an app of `share --app` needs a stored choice to get its caller's Host.
@@ -60,7 +65,7 @@ export async function share(call: AccessRequest, request: Share): Promise<{ resu
   const written = withChanges(storedEntriesOf(tables, call.agent.config.datacenter), dryRun ? changes.map(each => writeOf(each.after)) : [])
   const view = sharingView(await sourceWithProxies(call, services), dryRun ? enforcedEntries(written, revocations) : undefined)
   const closed = new WrittenAccess(written).revokedWithin(revocations, named)
-  addWarnings(result, ...staysClosedNotes(closed, partition), ...shared.notes, ...shareNotes(shared, view, call.agent.tables))
+  addWarnings(result, ...staysClosedNotes(closed, revocations, partition), ...shared.notes, ...shareNotes(shared, view, call.agent.tables))
   result.Warnings.push(...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
@@ -102,18 +107,28 @@ function demandIntentions({ caller }: AccessRequest, suspensions: readonly Suspe
 
 async function lift(call: AccessRequest, request: UnshareRequest): Promise<ShareResult> {
   refineActor({ operation: 'unshare lift' })
-  const { differences: changes, calls, edit, notes } = await liftRevocations(request, sharingParts(call), permitOf(call))
-  const revocations = call.unfiltered.revocations().value.lifting(calls)
-  const Access = await (request.dryRun
-    ? previewAccess(
-        call,
-        edit.changes.map(each => writeOf(each.after)),
-        revocations,
-      )
-    : reportAccess(call))
+  const lifted = (dryRun: boolean) => liftRevocations({ ...request, dryRun }, sharingParts(call), permitOf(call))
+  const planned = await lifted(true)
+  const before = call.unfiltered.revocations().value
+  const revocations = before.lifting(planned.calls)
+  // The report of a stored change compares only the access of partners, and a lift may also open local calls.
+  const preview = await previewAccess(
+    call,
+    planned.edit.changes.map(each => writeOf(each.after)),
+    revocations,
+  )
+  const { differences: changes, calls, notes } = request.dryRun ? planned : await lifted(false)
+  const report = request.dryRun ? preview : await reportAccess(call)
   const closed = new WrittenAccess(storedEntriesOf(call.unfiltered, call.agent.config.datacenter)).revokedWithin(revocations, calls)
-  const result: ShareResult = { ...diffed(changes), Warnings: [], Access }
-  addWarnings(result, ...staysClosedNotes(closed, call.partition), ...notes)
+  const result: ShareResult = { ...diffed(changes), Warnings: [], Access: report && { ...report, Allowed: preview?.Allowed ?? [] } }
+  const isOpening = changes.length === 0 || preview?.Allowed?.length
+  addWarnings(
+    result,
+    ...staysClosedNotes(closed, revocations, call.partition),
+    ...discardedTermsNotes(revocations.changesSince(before).removed.filter(each => !revocations.closing(each))),
+    ...notes,
+    ...(isOpening || notes.length > 0 ? [] : [nothingOpens]),
+  )
   return result
 }
 
@@ -132,6 +147,9 @@ export async function unshare(call: AccessRequest, given: UnshareRequest): Promi
     review: previewed && ((changes: Difference[]) => demandPreviewedRemoval(previewed, changes)),
   }
   if (services.length + named.length + peers.length === 0) throw new MeshError('bad-request', 'name a service, a caller or a peer')
+  const { tables: visible } = call.agent
+  const isUnknown = (name: string) => name !== '*' && visible.instances(name).value.length === 0 && !hasEntries(name, call.unfiltered)
+  const unknown = services.filter(isUnknown)
   const apps = () => appRows(sharingView(sharingSource(call)), viewerOf(call))
   const sharedApps = new Set(apps().flatMap(each => (each.IsShared ? each.Name : [])))
   const revoked = await unshareServices(request, sharingParts(call), permitOf(call))
@@ -141,6 +159,8 @@ export async function unshare(call: AccessRequest, given: UnshareRequest): Promi
     Warnings: [...entryWarnings(call, revoked.changes), ...revoked.notes],
     Unmatched: revoked.unmatched,
   }
+  // A wildcard also admits callers to a mistyped name, so its revocation succeeds.
+  if (result.Diff.length > 0) result.Warnings.push(...unknown.map(each => `no service ${each} is registered or configured; check the name`))
   if (!dryRun) addWarnings(result, ...suspensions.map(each => advised`${suspensionText(each)}; ${resumeAdvice(each)}`))
   if (dryRun) return result
   const unshared = apps().filter(each => !each.IsShared && (sharedApps.has(each.Name) || services.includes(each.Name)))
@@ -155,6 +175,10 @@ export async function unshare(call: AccessRequest, given: UnshareRequest): Promi
     Open: [...passing, ...report.Open, ...(viewerOf(call).allows('peering', 'read') ? openInPeers(local, view) : [])],
   }
   return passing.length === 0 ? { ...result, Access } : { ...result, IsStillOpen: true, Access: { ...Access, IsEnforced: false } }
+}
+
+function hasEntries(name: string, tables: Tables): boolean {
+  return (['service-intentions', 'service-defaults', ...chainKinds] as const).some(kind => asWritten(tables.configEntry(kind, name).value))
 }
 
 function entryWarnings(call: AccessRequest, changes: readonly ShareChange[]): string[] {

@@ -217,7 +217,8 @@ function demandRevoked(call: AgentCall<Flags>, services: string[], { Diff, Unmat
   if (IsStillOpen)
     throw new UserError('The revocation is incomplete: calls still pass, as listed under "Still open". Take the steps above.')
   const doubt = Access?.IsEnforced === false ? '. A proxy named above may not enforce an earlier revocation.' : ''
-  if (Diff.length === 0) throw new UserError(`No such share, so nothing was revoked; "isthmus share" lists them${doubt}`)
+  if (Diff.length === 0)
+    throw new UserError(`No such share, so nothing was revoked; "isthmus share" lists the shares and the revocations${doubt}`)
   if (Unmatched.length > 0) {
     const text = `nothing was revoked for ${Unmatched.join(', ')}; "isthmus share" lists the shares`
     // Unmatched names may have been revoked earlier, so they are an error only if some access is still open.
@@ -259,7 +260,7 @@ async function listShares(
     row.Caller ? `${row.Caller}@${row.Peer}` : `(${row.Peer})`,
     `${row.IsRevoked ? 'revoked' : row.Access}${row.State === 'audited' ? ' (denial only audited)' : ''}${row.Exported ? '' : ' (not exported)'}${row.Group ? ` (sameness group ${row.Group})` : ''}`,
     [row.Limits, row.PeerLimits && `peer: ${row.PeerLimits}`].filter(Boolean).join('; ') || '-',
-    row.ExpiresAt || 'never',
+    row.ExpiresAt || (row.IsRevoked ? '-' : 'never'),
   ])
   say(context, table([['Service', 'Caller', 'Access', 'Limits per instance', 'Expires'], ...cells]))
   const details = rows.flatMap(({ Service, Peer, Caller, Members, HostHeader, Resource, Targets }) => [

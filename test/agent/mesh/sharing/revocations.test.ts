@@ -147,6 +147,36 @@ t.test('a revoked share keeps the terms that a new one does not state', async t 
   t.match(await terms(), { Access: 'all' }, 'Replace discards them')
 })
 
+t.test('neither an older wildcard nor a file takes the restrictions from a revoked share', async t => {
+  const { share, unshare, read, write, intentions } = await scene(t)
+  const terms = async () => (await read('isthmus/shares')).find((each: any) => each.Service === 'api' && each.Caller === 'web')
+  await write(http)
+  await share('api', 'web@east', { Methods: ['GET'], TTL: '720h', Limits: { RequestsPerSecond: 5 } })
+  const { ExpiresAt } = await terms()
+  await share('*', '*@east')
+  await unshare(web)
+  await share('api', 'web@east')
+  t.match(await terms(), { Access: 'GET', RequestsPerSecond: 5, ExpiresAt }, 'its own share had overridden the wildcard')
+  await unshare(web)
+  t.match(await intentions('api', allow('web')), 'to lift that, run: isthmus share api --with web@east')
+  t.match((await unshare({ ...web, Lift: true, DryRun: true })).Warnings, [/^the former terms of api for web@east \(GET.* no longer apply/])
+  await share('api', 'web@east')
+  t.match(await terms(), { Access: 'all', RequestsPerSecond: 5, ExpiresAt }, 'a write keeps the quota and the expiry that it omits')
+})
+
+t.test('the reports of lifts and of a mistyped service', async t => {
+  const { share, unshare, intentions } = await scene(t)
+  await share('api', 'web@east')
+  await unshare(web)
+  t.match((await unshare({ ...web, Lift: true })).Warnings, [/^this opens no call/])
+  await intentions('*', allow('web', ''), allow('*'))
+  await unshare({ Callers: ['default/web'] })
+  t.match((await unshare({ Callers: ['default/web'], Lift: true })).Access.Allowed, [{ Text: /^web may call / }], 'local calls are listed')
+  t.match((await unshare({ Services: ['aip'], Callers: ['default/web'] })).Warnings, ['no service aip is registered or configured'])
+  await unshare({ Peers: ['east'] })
+  t.same((await share('api', 'job@east')).Access.Open, [], 'a share is not reported as an incomplete revocation')
+})
+
 t.test('a revoked share whose expiry has passed needs a new one', async t => {
   const { share, unshare, open, intentions } = await scene(t)
   await intentions('api', { ...allow('web'), ExpiresAt: '2020-01-01T00:00:00Z' })

@@ -142,7 +142,7 @@ export class EntryWriter {
     const notes = currentActor()?.keptClosed
     if (!notes || revocations.all.length === 0) return
     const access = new WrittenAccess(storedEntriesOf(changedTables(tables, unstored), datacenter))
-    notes.push(...staysClosedNotes(access.revokedGrants(revocations, written), tables.partitionName))
+    notes.push(...staysClosedNotes(access.revokedGrants(revocations, written), revocations, tables.partitionName))
   }
 
   /** Returns the changes that these writes ask for, without validating them against other entries. */

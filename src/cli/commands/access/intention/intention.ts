@@ -1,6 +1,7 @@
 /**
  * `isthmus intention`: manages intentions between services of this cluster. `isthmus share` writes the intentions for callers from a peer.
  */
+import { printWarning } from '../../../with-flags.ts'
 import type { Command } from 'commander'
 import { isSameName } from '../../../../mesh/names/service-name.ts'
 import { sharesPath } from '../../../../wire/sharing/shares.ts'
@@ -110,7 +111,7 @@ function registerCreate(intention: Command, context: CliContext): void {
       Action,
       ...(meta ? { Meta: meta } : {}),
     }
-    await doing(`creating intention "${shown}"`, call.client.call('POST', base, { body }))
+    await doing(`creating intention "${shown}"`, createIntention(call, body))
     say(context, `Created: ${shown}`)
     await printCreateNotes(call, names, Action, known)
     if (deny) demandEnforced(call.client.accessHeaders)
@@ -129,15 +130,19 @@ function demandEnforced(headers: readonly string[]): void {
     throw new UserError('The denial is stored, but the proxies above may still allow the call. isthmus check fails until they enforce it.')
 }
 
+async function createIntention(call: AgentCall, body: Record<string, unknown>): Promise<void> {
+  printWarning(await call.client.call('POST', base, { body }), 'Warning', call)
+}
+
 /** Replaces an intention. If a plain action replaces L7 permissions, prints the permissions that were removed. */
 async function replaceIntention(
-  { client, context }: AgentCall,
+  { client, context, sameAgent }: AgentCall,
   query: Record<string, string | undefined>,
   body: Record<string, unknown>,
   shown: string,
 ): Promise<void> {
   const before = await client.json('GET', `${base}/exact`, { query }).catch(() => undefined)
-  await client.call('PUT', `${base}/exact`, { query, body })
+  printWarning(await client.call('PUT', `${base}/exact`, { query, body }), 'Warning', { context, sameAgent })
   const rules = before?.Permissions
   if (rules?.length && field(body, 'Action'))
     printNotes(context, [`${shown} now applies to every request; these permissions were removed: ${JSON.stringify(rules)}`])
@@ -183,8 +188,8 @@ async function createFromFiles(call: AgentCall<{ replace?: boolean }>, known: Kn
     const shown = `${source} => ${destination} (${action})`
     const written = flags.replace
       ? replaceIntention({ ...call, client }, { source, destination }, each, shown)
-      : client.call('POST', base, { body: { SourceType: 'consul', ...each } })
-    await doing<unknown>(`creating intention "${shown}"`, written)
+      : createIntention({ ...call, client }, { SourceType: 'consul', ...each })
+    await doing(`creating intention "${shown}"`, written)
     say(context, `Created: ${shown}`)
     await printCreateNotes({ ...call, client }, namesOf([source!, destination!]), action, known)
     if (action === 'deny') ofDenials.push(...call.client.accessHeaders.slice(earlier))

@@ -1,8 +1,6 @@
 /** `isthmus config write`: writes the entries of each partition as a whole. A single file, and an agent of Consul, get Consul's API. */
-import { warnOf } from '../../../../api-client/client.ts'
 import { doing, responseOf } from '../../../../api-client/errors.ts'
 import { adviceOf, advised, isthmus, withCommands } from '../../../../lib/text/advice.ts'
-import { readCommandsHeader } from '../../../../lib/text/commands-header.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
 import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
@@ -13,7 +11,7 @@ import { printAccess, printWarnings } from '../../../access-report.ts'
 import { type AgentCall, say } from '../../../command.ts'
 import { warnOfDetached } from '../../../detached-proxies.ts'
 import { KnownNames, printNotes } from '../../../known-names.ts'
-import { withFlags } from '../../../with-flags.ts'
+import { printWarning, withFlags } from '../../../with-flags.ts'
 import { checkForm, type FileEntry, isDirectory, labelOf, partitionOfFile, readEntries, refuseDuplicates } from './documents.ts'
 import { storedRules, writtenEntryNotes } from './written-entry-notes.ts'
 
@@ -186,7 +184,7 @@ async function writeEntry({ client, context, sameAgent }: WriteCall, { document 
   const label = labelOf(document)
   const answer = await doing(`writing config entry ${label}`, client.call('PUT', '/v1/config', { query: { cas }, body: document }))
   if (!client.parse(answer.body)) throw new UserError(`Config entry not updated: ${label}`)
-  warnOf(answer, label, context, note => withFlags(withCommands(note, readCommandsHeader(answer.headers)), { sameAgent }))
+  printWarning(answer, label, { context, sameAgent })
   say(context, `Config entry written: ${label}`)
 }
 

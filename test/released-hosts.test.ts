@@ -27,8 +27,9 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
 
     // The app's process owns the namespace.
     const hostNamed = async (name: string) => {
-      const script = `http.createServer((request, response) => response.end('${name} for ' + request.headers['x-isthmus-partner']))
-        .listen(8080, '127.0.0.1', () => console.log('listening'))`
+      const script = `http.createServer((request, response) => response.end(
+          request.url === '/v1/at' ? request.socket.localAddress : '${name} for ' + request.headers['x-isthmus-partner']))
+        .listen(8080, '0.0.0.0', () => console.log('listening'))`
       const app = start('unshare', ['--net', 'sh', '-c', 'ip link set lo up && exec "$0" -e "$1"', process.execPath, script])
       t.teardown(() => app.stop())
       await until('the app listens', async () => app.log().includes('listening'))
@@ -39,6 +40,8 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
         pid: app.child.pid,
         shell: (line: string) => exec('sh', '-ec', line),
         isthmus: (line: string) => exec(process.execPath, cliPath, ...line.split(' ')),
+        /** Returns all that the command prints, also if it fails. */
+        output: (line: string) => exec('sh', '-c', `"$0" "$1" ${line} 2>&1 || echo failed`, process.execPath, cliPath),
         async up() {
           const up = start('nsenter', [...enter, process.execPath, cliPath, 'up', '--foreground'], env)
           t.teardown(() => up.stop())
@@ -65,6 +68,16 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
     const fromPage = await acme.shell('curl -s -d x -H "Origin: https://app.example" localhost:9000/v1')
     t.match(fromPage, /--allow-origin/, 'an existing port refuses web pages, also after a repeated import')
     t.match(await vendor.isthmus('status'), /api +http:\/\/(127.0.0.1|localhost):8080/, 'an existing app has its address')
+
+    const dialledAt = (address: string) =>
+      until(`the app is dialled at ${address}`, async () => (await acme.shell('curl -sm5 localhost:9000/v1/at')) === address)
+    const namesRequireLocal = async () => (await vendor.output('check')).includes('Require local')
+    await vendor.isthmus('share other --with acme')
+    await dialledAt('10.7.0.1')
+    t.ok(await until('check fails', namesRequireLocal), 'a stored share keeps its address, also after a write of the exports')
+    t.match(await vendor.isthmus('share api --with acme'), 'dialled at 127.0.0.6', 'until it is repeated')
+    await dialledAt('127.0.0.6')
+    await until('check no longer names it', async () => !(await namesRequireLocal()))
 
     await vendor.isthmus('import db@acme --listen 10.7.0.1:9005')
     const session = acme.shell('curl -sm30 telnet://10.7.0.1:9005 < /dev/null || echo $?')

@@ -41,6 +41,13 @@ void t.test('an Envoy refuses what is not imported, and drains what was open', {
   const answers = (status: number) =>
     Promise.all([api, edge].map(port => until(`${port} answers ${status}`, async () => (await call(port, '/')).status === status)))
   await answers(200)
+  const statusWith = async (headers: any) => (await call(api, '/', { headers })).status
+  const [crossSite, browser] = [{ 'sec-fetch-site': 'cross-site' }, { 'accept-language': 'en', 'accept-encoding': 'gzip' }]
+  for (const headers of [{ origin: 'https://news.example' }, { origin: 'null' }, crossSite, { ...browser, host: 'rebound.example' }])
+    t.equal(await statusWith(headers), 403, `a foreign page is refused: ${JSON.stringify(headers)}`)
+  const link = { ...crossSite, 'sec-fetch-mode': 'navigate', 'sec-fetch-dest': 'document' }
+  for (const headers of [{ ...crossSite, origin: 'http://127.0.0.1:5173' }, link, browser, { host: 'other.example' }])
+    t.equal(await statusWith(headers), 200, `an own page, a link or a program passes: ${JSON.stringify(headers)}`)
   await until('db answers', async () => (await exchange(db, 'x')) === 'Xbye')
   const tunnel = connect(db, '127.0.0.1').on('error', () => {})
   const closed = new Promise(resolve => tunnel.once('close', resolve))

@@ -46,9 +46,17 @@ t.test('a Share stores the same entries as the command, and takes them away', as
     await apply('isthmus', 'peerpolicies/west', { shareFrom: ['*'] })
     await apply('shop', 'servicedefaults/api', { protocol: 'http' })
   }
-  const flags = '--path /v1 --method get --rate 600/m --concurrency 4 --members api-0 --host-header localhost'
+  const flags = '--path /v1 --except /v1/admin --method get --rate 600/m --concurrency 4 --members api-0 --host-header localhost'
   t.match(await one.cli(`share api --with web@west,job@west ${flags}`), /^0 /)
-  const terms = { paths: ['/v1'], methods: ['get'], rate: '600/m', concurrency: 4, members: ['api-0'], hostHeader: 'localhost' }
+  const terms = {
+    paths: ['/v1'],
+    except: ['/v1/admin'],
+    methods: ['get'],
+    rate: '600/m',
+    concurrency: 4,
+    members: ['api-0'],
+    hostHeader: 'localhost',
+  }
   await other.apply('shop', 'shares/api', { with: ['web@west', 'job@west'], ...terms })
   t.match(await other.status('shop', 'shares/api'), /^True .*no instance of api is the member api-0/)
   await Promise.all([one.settled(), other.settled()])

@@ -71,12 +71,13 @@ t.test('a share is listed once, edited and renewed', { skip }, async t => {
   t.equal(await field(form, 'Only these paths').inputValue(), '/v1', 'the form shows the present terms')
   await field(form, 'Only these paths').fill('/v2')
   await field(form, 'Only these methods').fill('')
+  await field(form, 'Except these paths').fill('/v2/admin')
   await field(form, 'Concurrent requests').fill('20')
   faults.push(...(await inspect(page, 'shares-2-edit')))
   await previewAndSave()
   await passes('/v2', 'POST')
   t.equal(await status('/v1'), 403, 'the former path is denied')
-  const terms = { Access: '/v2, /v2/*', Limits: '100/s (burst 150), 20 concurrent', Exported: true }
+  const terms = { Access: '/v2, /v2/* except /v2/admin', Limits: '100/s (burst 150), 20 concurrent', Exported: true }
   t.has(await row(), { ...terms, ExpiresAt }, 'the other terms stay')
 
   await share({ TTL: '1s' })

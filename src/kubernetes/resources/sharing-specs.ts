@@ -22,6 +22,7 @@ export const ShareSpec = z.strictObject({
   services: names,
   with: names,
   paths: names,
+  except: names,
   methods: names,
   for: z.string().optional(),
   /** The expiry time, in RFC 3339 format. */
@@ -62,8 +63,8 @@ export function shareOf({ metadata, spec }: CustomResource): ShareDefinition {
   const limits = { ...rate, requestsMaxBurst: given.burst ?? rate?.requestsMaxBurst, maxConcurrentRequests: given.concurrency }
   const problem = quotaProblem(limits)
   if (problem !== undefined) throw invalid(`spec.rate, spec.burst or spec.concurrency: ${problem}`)
-  const { paths, methods, members, hostHeader, until: expiresAt } = given
-  const terms = { paths, methods, members, hostHeader, expiresAt, limits }
+  const { paths, except, methods, members, hostHeader, until: expiresAt } = given
+  const terms = { paths, except, methods, members, hostHeader, expiresAt, limits }
   if (services.length === 0 || callers.length === 0) return { services: [], callers: [], members: [], terms, forMs }
   return { ...readShareRequest({ ...terms, services, callers, ttlMs: forMs }), terms, forMs }
 }

@@ -13,6 +13,8 @@ export interface AppTarget extends PlainTarget {
    * passes, whatever its names, dates and signature. Without `ca`, the host's CAs verify the app.
    */
   tls?: AppTls | undefined
+  /** True for an HTTP app, which must not be dialled at its source address (host-source.ts). */
+  avoidsHostAddress?: boolean | undefined
 }
 
 export interface AppTls {

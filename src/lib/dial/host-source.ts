@@ -2,17 +2,25 @@
  * Connects to an app from the host's network address, for the source address `host`. If the host has no such address, the connection fails:
  * it is never made from a loopback address.
  */
+import { isLoopbackDropped, secondLoopback } from './loopback-test.ts'
 import { createSocket } from 'node:dgram'
 import type { Socket } from 'node:net'
 import { isSameJson } from '../collections/same-json.ts'
 import type { AppTarget } from './app.ts'
-import type { Dialed, PlainTarget } from './connect.ts'
-import { listeningAddresses } from './listeners.ts'
+import type { Dialed } from './connect.ts'
+import { listeningAddresses, recentListeners } from './listeners.ts'
 import { ipv4Loopback } from './loopback.ts'
 import { hostSourceProblem, networkAddress } from '../net/host-network.ts'
 
 /** Listing the interfaces and listeners takes milliseconds on a host with many containers, so it is not done for each connection. */
 const refreshMs = 1000
+
+/**
+ * - `host-address`: the app is dialled at the source address itself.
+ * - `host-address-as-fallback`: the same, because connections to loopback are dropped.
+ * - `dropped`: the app is only on loopback, and cannot be reached.
+ */
+export type HostRoute = 'host-address' | 'host-address-as-fallback' | 'dropped'
 
 interface Ends {
   address: string
@@ -33,22 +41,37 @@ export async function dialFromHost(app: AppTarget, dial: (ends: Ends) => Promise
   return dialed
 }
 
-function recentEnds({ address, port, tls }: AppTarget, maxAgeMs: number): Promise<Ends | undefined> {
-  const app = { address, port: tls?.port ?? port }
-  const [key, nowMs] = [`${app.address}:${app.port}`, performance.now()]
+/** Returns undefined unless the connections to this app have one of these problems. */
+export async function hostRouteOf(app: AppTarget): Promise<HostRoute | undefined> {
+  const ends = app.address.startsWith('127.') ? await recentEnds(app, refreshMs) : undefined
+  if (ends === undefined) return undefined
+  if (ends.address !== ends.sourceAddress) return (await isLoopbackDropped(ends.sourceAddress)) ? 'dropped' : undefined
+  if ((await recentListeners(portOf(app))).length === 0) return undefined
+  return app.avoidsHostAddress ? 'host-address-as-fallback' : 'host-address'
+}
+
+const portOf = ({ port, tls }: AppTarget) => tls?.port ?? port
+
+function recentEnds(app: AppTarget, maxAgeMs: number): Promise<Ends | undefined> {
+  const [key, nowMs] = [`${app.address}:${portOf(app)} ${app.avoidsHostAddress}`, performance.now()]
   if (nowMs - (recent.get(key)?.atMs ?? -Infinity) >= maxAgeMs) recent.set(key, { ends: chooseEnds(app), atMs: nowMs })
   return recent.get(key)!.ends
 }
 
 /**
- * Some apps, such as RabbitMQ for AMQP, recognize a local client by the address that it dialled. So the host's address also replaces a
- * loopback destination, unless a socket is bound to just one of the two, which may then belong to different programs.
+ * Some apps recognize a local client by the address that it dialled, so a loopback destination is replaced, unless a socket is bound to
+ * just that or the host's address, which may then belong to different programs.
+ *
+ * RabbitMQ trusts a client that dials loopback, and so gets the host's address. Apache trusts a client that dials its own address, so an
+ * HTTP app gets 127.0.0.6. It does not get 127.0.0.1, where a web server may have a site for local clients.
  */
-async function chooseEnds({ address, port }: PlainTarget): Promise<Ends | undefined> {
-  const sourceAddress = networkAddress()
+async function chooseEnds(app: AppTarget): Promise<Ends | undefined> {
+  const [{ address }, sourceAddress] = [app, networkAddress()]
   if (sourceAddress === undefined) return undefined
-  const isKept = !address.startsWith('127.') || (await listeningAddresses(port)).some(each => each === address || each === sourceAddress)
-  return { address: isKept ? address : sourceAddress, sourceAddress }
+  const isKept =
+    !address.startsWith('127.') || (await listeningAddresses(portOf(app))).some(each => each === address || each === sourceAddress)
+  if (isKept) return { address, sourceAddress }
+  return { address: app.avoidsHostAddress && !(await isLoopbackDropped(sourceAddress)) ? secondLoopback : sourceAddress, sourceAddress }
 }
 
 /** Linux keeps a connection open after its address is removed, but delivers nothing, so requests on a pooled one would time out. */

@@ -2,6 +2,7 @@
  * Connects to an app on behalf of a partner (a caller of a peer, or a guest). Many apps trust their clients on loopback, so such a
  * connection to an app on loopback comes from another source address than those of local callers.
  */
+import { secondLoopback } from './loopback-test.ts'
 import { isIPv4, type Socket } from 'node:net'
 import { isLoopbackHost } from '../net/address.ts'
 import { networkAddress } from '../net/host-network.ts'
@@ -11,7 +12,7 @@ import { refused, type Dialed } from './connect.ts'
 import { ipv4Loopback, ipv4LoopbackOf, isIpv6Loopback } from './loopback.ts'
 
 /** Apps commonly trust only 127.0.0.1. Only Linux has the rest of 127.0.0.0/8. */
-export const otherLoopback = process.platform === 'linux' ? '127.0.0.6' : undefined
+export const otherLoopback = process.platform === 'linux' ? secondLoopback : undefined
 
 /** Listing the interfaces takes milliseconds, so a host without a network address repeats that at most this often. */
 const recheckMs = 1000

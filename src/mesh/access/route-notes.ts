@@ -94,10 +94,11 @@ function targetText(target: string, { mayRead }: NoteContext): string {
 /** Returns the flags of `share` that give the same terms at the route's target, or undefined if flags cannot express them. */
 function sameTerms(source: NonNullable<Access['source']>, route: PartnerRoute): string[] | undefined {
   const terms = source.jwt ? undefined : requestTermsOf(source)
-  if (terms === undefined) return undefined
+  if (terms === undefined || (terms.except.length > 0 && route.plan?.route.rewrite)) return undefined
   const { requestsPerSecond, requestsMaxBurst, maxConcurrentRequests } = source.limits ?? {}
   return [
     ...arrivingPaths(terms.paths, route).flatMap(each => ['--path', each]),
+    ...terms.except.flatMap(each => ['--except', each]),
     ...terms.methods.flatMap(each => ['--method', each]),
     ...(requestsPerSecond ? ['--rate', quotaText({ requestsPerSecond })] : []),
     ...(requestsMaxBurst ? ['--burst', `${requestsMaxBurst}`] : []),

@@ -3,13 +3,12 @@ import { parseAppUrl } from '../catalog/app-url.ts'
 import { type App, appPortOf, registeredUrl } from '../catalog/managed-service.ts'
 import type { ProxyConfig } from '../catalog/service.ts'
 import type { ServiceDefaults } from '../config/config-entry.ts'
-import { forwardCertsMeta, withForwardCerts } from '../config/forwarded-certs.ts'
+import { forwardCertsMeta } from '../config/forwarded-certs.ts'
 import { isHttpLike } from '../config/protocol.ts'
-import { withHostHeader } from '../match/host-rewrite.ts'
 import { isSameName } from '../names/service-name.ts'
 import { defaultsOf } from '../sharing/share-members.ts'
 import type { PeerCaller, ShareEntries, ShareEntry, ShareTerms } from '../sharing/shares.ts'
-import { share } from './share.ts'
+import { metaWithSettings, share } from './share.ts'
 
 export interface SharedApp {
   service: string
@@ -32,8 +31,8 @@ export function shareApp(
   // An app that already gets requests may rely on the certificates, so only a new one loses them by default.
   const getsRequests = isHttpLike(entries.protocol(shared.service)) && (shared.before !== undefined || shared.hasOtherInstances === true)
   const isNew = isHttpLike(protocol) && !getsRequests && stored.meta?.[forwardCertsMeta] === undefined
-  const meta = withForwardCerts(withHostHeader(stored.meta ?? {}, terms.hostHeader), terms.forwardCerts ?? (isNew ? false : undefined))
-  const defaults = { ...stored, protocol, meta: Object.keys(meta).length > 0 ? meta : undefined }
+  const meta = metaWithSettings(stored, { ...terms, forwardCerts: terms.forwardCerts ?? (isNew ? false : undefined) })
+  const defaults = { ...stored, protocol, meta }
   const isApp = (name: string) => isSameName(name, shared.service)
   const changed: ShareEntries = {
     ...entries,

@@ -2,6 +2,8 @@
  * Computes the changes of config entries that create or change shares: the exports and intentions, and the entries for the shared service's
  * members (sharing/share-members.ts) and Host header.
  */
+import { dialAddressMeta, newDialAddress } from '../catalog/dial-address.ts'
+import { splitExceptions, withExceptions } from '../sharing/excepted-paths.ts'
 import { ownFormerTerms } from '../revocation/revocation.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -30,6 +32,7 @@ import {
   grantOf,
   grantsAccess,
   isCaller,
+  onlyExcepts,
   permissionsOf,
   renewalAdvice,
   requestTermsOf,
@@ -48,6 +51,7 @@ export function share(entries: ShareEntries, services: readonly string[], caller
     let { sources } = entry
     for (const caller of callers) {
       const at = positionOf(caller, { ...entry, sources }, terms)
+      if (onlyExcepts(terms)) refuseClosed(entries, service, caller, sources[at])
       const inherited = inheritedSource(entries, service, caller, terms)
       const before: StoredSource | undefined = isEnded(entries, service, caller)
         ? inherited
@@ -77,6 +81,16 @@ export function share(entries: ShareEntries, services: readonly string[], caller
   })
   const others = services.flatMap(each => [...withMembers(entries, each, terms.members ?? []), ...withSettings(entries, each, terms)])
   return [exports, ...intentions, ...others]
+}
+
+/** `--except` by itself only narrows a share, so it must not admit a caller that was revoked or denied. */
+function refuseClosed(entries: ShareEntries, service: string, caller: PeerCaller, source: IntentionSource | undefined): void {
+  const isRevoked = entries.revocations?.closing(shareCall(service, caller)) !== undefined
+  if (!isRevoked && (!source || grantsAccess(source) || hasExpired(source))) return
+  throw new MeshError(
+    'bad-request',
+    `${callerText(caller)} is ${isRevoked ? 'revoked' : 'denied'} at ${service}, so --except has no share to narrow. To share it again, add --path, --method or --replace`,
+  )
 }
 
 /** True if the caller is revoked, or has a strict denial, and has no share of its own whose terms a new share could keep. */
@@ -139,14 +153,14 @@ function positionOf(caller: PeerCaller, { name: service, sources }: ServiceInten
 
 /**
  * Returns the live share of a wildcard or a sameness group from which the caller inherits its other terms. That is the case if the caller
- * has no share of its own, and either was revoked, or gets only a quota or an expiry.
+ * has no share of its own, and either was revoked, or gets only a quota, an expiry or an excepted path.
  */
 export function inheritedSource(entries: ShareEntries, service: string, caller: PeerCaller, terms: ShareTerms): Access['source'] {
   const wasEnded = isEnded(entries, service, caller)
   const setsOnlyLimits =
     !terms.replaceRequests &&
     !permissionsOf(terms) &&
-    (terms.expiresAt || Object.values(terms.limits ?? {}).some(each => each !== undefined))
+    (terms.expiresAt || terms.except?.length || Object.values(terms.limits ?? {}).some(each => each !== undefined))
   if (terms.replace || !(wasEnded || setsOnlyLimits)) return undefined
   const revocation = entries.revocations?.closing(shareCall(service, caller))
   // The caller's own share has restricted it in spite of that wildcard, and does so again.
@@ -186,11 +200,16 @@ function keptDenials(entries: ShareEntries, service: string, peer: string): Inte
 }
 
 /** Returns the service-defaults if the terms change a setting for all callers. */
-function withSettings(entries: ShareEntries, service: string, { hostHeader, forwardCerts }: ShareTerms): ServiceDefaults[] {
+function withSettings(entries: ShareEntries, service: string, terms: ShareTerms): ServiceDefaults[] {
   const entry = defaultsOf(entries, service)
-  const before = entry.meta ?? {}
-  const meta = withForwardCerts(withHostHeader(before, hostHeader), forwardCerts)
-  return isSameJson(meta, before) ? [] : [{ ...entry, meta: Object.keys(meta).length > 0 ? meta : undefined }]
+  const meta = metaWithSettings(entry, terms)
+  return isSameJson(meta ?? {}, entry.meta ?? {}) ? [] : [{ ...entry, meta }]
+}
+
+export function metaWithSettings({ name, meta: before = {} }: ServiceDefaults, terms: ShareTerms): ServiceDefaults['meta'] {
+  const dialled = terms.redialled?.some(each => isSameName(each, name)) && { [dialAddressMeta]: newDialAddress }
+  const meta = { ...withForwardCerts(withHostHeader(before, terms.hostHeader), terms.forwardCerts), ...dialled }
+  return Object.keys(meta).length > 0 ? meta : undefined
 }
 
 /**
@@ -208,7 +227,9 @@ function renewed(entry: ServiceIntentions, source: IntentionSource, terms: Share
 
 function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, terms: ShareTerms): IntentionSource {
   const kept = terms.replace ? undefined : before
-  const keptPermissions = terms.replaceRequests ? undefined : kept?.permissions
+  const present = splitExceptions(kept?.permissions)
+  const keptPermissions = terms.replaceRequests ? undefined : present.others
+  const except = terms.replaceRequests && terms.except ? terms.except : [...present.except, ...(terms.except ?? [])]
   const requests = withKeptRequests(terms, keptPermissions && requestTermsOf(kept!))
   const permissions = permissionsOf(requests)
   if (permissions && keptPermissions?.some(each => wouldBeWidened(each, requests)))
@@ -216,7 +237,7 @@ function sharedSource(caller: PeerCaller, before: IntentionSource | undefined, t
       'bad-request',
       `this would remove restrictions of ${caller.name}@${caller.peer}: give both --path and --method, or add --replace to discard the present terms`,
     )
-  const access = permissions ?? (keptPermissions?.length ? keptPermissions : undefined)
+  const access = withExceptions(except, permissions ?? keptPermissions)
   const limits = Object.entries({ ...kept?.limits, ...terms.limits }).filter(([, value]) => value)
   return IntentionSource.parse({
     ...caller,

@@ -13,7 +13,7 @@ const names = z.array(z.string())
 const file = z.string().optional()
 
 /** The requests that a share allows. Empty lists allow all. */
-export const RequestTerms = z.object({ paths: names, methods: names, limits: Quota })
+export const RequestTerms = z.object({ paths: names, methods: names, except: names.optional(), limits: Quota })
 export type RequestTerms = z.infer<typeof RequestTerms>
 
 export const AppliedShare = z.object({

@@ -67,7 +67,11 @@ const isSameSet = (a: readonly string[], b: readonly string[]) => isSameJson([..
 
 export function isSameTerms(a: RequestTerms | undefined, b: RequestTerms): boolean {
   return (
-    a !== undefined && isSameSet(a.paths, b.paths) && isSameSet(a.methods, b.methods) && isSameJson(limitsOf(a.limits), limitsOf(b.limits))
+    a !== undefined &&
+    isSameSet(a.paths, b.paths) &&
+    isSameSet(a.methods, b.methods) &&
+    isSameSet(a.except ?? [], b.except ?? []) &&
+    isSameJson(limitsOf(a.limits), limitsOf(b.limits))
   )
 }
 

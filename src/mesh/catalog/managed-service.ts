@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { ipv4Loopback } from '../../lib/dial/loopback.ts'
 import { hostPort, isLoopbackHost } from '../../lib/net/address.ts'
-import { isHostHeader } from '../match/host-rewrite.ts'
+import { isHostHeader, meshHost } from '../match/host-rewrite.ts'
 import { nameKey } from '../names/service-name.ts'
 import { type AppUrl, parseAppUrl } from './app-url.ts'
 import type { ProxyConfig, Upstream } from './service.ts'
@@ -86,11 +86,22 @@ export function appPortOf(proxy: ProxyConfig): number | undefined {
  * Returns the settings that keep callers to the site of an app of `share --app`; `chosen` is the result of `hostHeaderOf`. A site's name is
  * fixed, whereas a machine's name may have the caller's port.
  */
-export function appHostOf(proxy: ProxyConfig, chosen: string | undefined): { hostHeader?: string; appHost?: string; isOnlyHost?: true } {
+export function appHostOf(proxy: ProxyConfig, chosen: string | undefined): HostSettings {
   const address = shownAppUrl(proxy, 'http')?.split('//')[1]
-  if (chosen === '' || address === undefined) return {}
-  const hostHeader = chosen ?? registeredUrl(proxy)?.site
-  return { ...(hostHeader ? { hostHeader } : { appHost: isHostHeader(address) ? address : 'localhost' }), isOnlyHost: true }
+  if (chosen === '' || (address === undefined && chosen !== meshHost)) return {}
+  const site = registeredUrl(proxy)?.site
+  const appHost = address !== undefined && isHostHeader(address) ? address : 'localhost'
+  if (chosen === meshHost) return { appHost: site ?? appHost, passesMeshNames: true, isOnlyHost: true }
+  const hostHeader = chosen ?? site
+  return { ...(hostHeader ? { hostHeader } : { appHost }), isOnlyHost: true }
+}
+
+/** These are fields of a sidecar's `Self`. */
+export interface HostSettings {
+  hostHeader?: string
+  appHost?: string
+  passesMeshNames?: true
+  isOnlyHost?: true
 }
 
 /** Returns the app's address for display. `protocol` is that of its service. */

@@ -5,7 +5,7 @@ import { freeHostOf, metricsSettings, sinkAddress } from '../config/metrics-sett
 import { partitionOf } from '../names/partition-name.ts'
 import { appCluster } from './clusters.ts'
 import { routerFilter } from './filters.ts'
-import { addressAt, extension, seconds, type Json, type Place } from './forms.ts'
+import { noInternalClients, addressAt, extension, seconds, type Json, type Place } from './forms.ts'
 import { routeTable } from './routes.ts'
 import { statTags } from './stat-tags.ts'
 
@@ -104,7 +104,13 @@ function outletsOf({ config, prometheus: { path, backendPort, tls } }: Bootstrap
       'envoy.filters.network.http_connection_manager',
       'filters.network.http_connection_manager.v3.HttpConnectionManager',
       // Normalize the path, so that a request cannot reach the admin server's other endpoints.
-      { stat_prefix: name, normalize_path: true, route_config: routeTable(name, [route]), http_filters: [routerFilter] },
+      {
+        stat_prefix: name,
+        normalize_path: true,
+        ...noInternalClients,
+        route_config: routeTable(name, [route]),
+        http_filters: [routerFilter],
+      },
     )
     const transport_socket = name === 'envoy_prometheus_bind_addr' ? tls && scrapersTls(tls) : undefined
     return [

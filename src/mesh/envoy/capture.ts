@@ -25,7 +25,7 @@ const neverPassed = String.raw`(?:127|2[45]\d)\..*|::1`
 export interface UpstreamWay {
   cluster: string | undefined
   routes: Json[] | undefined
-  filters: () => Json[]
+  filters: (guards?: readonly Json[]) => Json[]
   refusedMark: string
 }
 

@@ -14,10 +14,9 @@ import { addLeaf, secret, type EnvoyKeys } from './tls.ts'
 import { tokenProviders } from './tokens.ts'
 import { filtersForHosts, setsHost } from './host-script.ts'
 
-/** Connection manager settings that treat every client as external, whatever its address. */
+/** Connection manager settings for clients outside the mesh. */
 const towardsClients = {
   use_remote_address: true,
-  internal_address_config: { cidr_ranges: [{ address_prefix: '0.0.0.0', prefix_len: 32 }] },
   normalize_path: true,
   strip_trailing_host_dot: true,
   request_headers_timeout: '10s',

@@ -5,7 +5,7 @@
  */
 import { messageOf } from '../../lib/errors.ts'
 import type { Configuration } from './configuration.ts'
-import { resourceTypes, type Json } from './forms.ts'
+import { noInternalClients, resourceTypes, type Json } from './forms.ts'
 
 /** Placeholder that replaces custom JSON which an Envoy has rejected. It is unambiguous, because a real setting is never empty. */
 export const refusedText = ''
@@ -59,7 +59,10 @@ export function guarded(listener: Json, { transport_socket, ofConnections, ofReq
     )
     const options = 'common_http_protocol_options'
     const enforced = normalization && { ...normalization, [options]: { ...(own[options] as Json), ...(normalization[options] as Json) } }
-    return { ...filter, typed_config: { ...manager, ...own, ...enforced, http_filters: before(own['http_filters']), upgrade_configs } }
+    return {
+      ...filter,
+      typed_config: { ...noInternalClients, ...manager, ...own, ...enforced, http_filters: before(own['http_filters']), upgrade_configs },
+    }
   }
   const chainOf = (chain: Json): Json => {
     const filters = listOf(chain['filters'])

@@ -3,7 +3,7 @@ import { isHttp2 } from '../config/protocol.ts'
 import type { Self } from '../snapshot/snapshot.ts'
 import { logsOf, refusalLogs } from './access-logs.ts'
 import type { Configuration } from './configuration.ts'
-import { extension, listenerAt, sameStream, typed, type Json } from './forms.ts'
+import { extension, listenerAt, noInternalClients, sameStream, typed, type Json } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 
 export const rbacFilter = 'envoy.filters.http.rbac'
@@ -83,6 +83,7 @@ export function httpManager(self: Self, stat_prefix: string, routes: string, fil
     upgrade_configs: [{ upgrade_type: 'websocket' }],
     // The bootstrap defines the tracer. Existing traces are continued, but no new one is started.
     tracing: { random_sampling: {} },
+    ...noInternalClients,
     access_log: logsOf(self),
     ...more,
   })

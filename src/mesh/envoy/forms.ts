@@ -60,3 +60,6 @@ export { literalPattern as quoted } from '../match/text.ts'
 export function isIpAddress(host: string): boolean {
   return host.includes(':') || /^\d+(?:\.\d+){3}$/.test(host)
 }
+
+/** Before 1.33, an Envoy takes private addresses for internal by default, also in `X-Forwarded-For`, and obeys their `x-envoy-*` headers. */
+export const noInternalClients = { internal_address_config: { cidr_ranges: [{ address_prefix: '0.0.0.0', prefix_len: 32 }] } }

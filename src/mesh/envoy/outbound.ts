@@ -1,4 +1,5 @@
 /** The listeners at which the app of an Envoy calls its upstreams. */
+import { pageFilters } from './foreign-pages.ts'
 import { partitionOf } from '../names/partition-name.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
 import { isHttpLike } from '../config/protocol.ts'
@@ -7,7 +8,7 @@ import { addCapture, type UpstreamWay } from './capture.ts'
 import { Clusters } from './clusters.ts'
 import type { Configuration } from './configuration.ts'
 import { httpManager, tcpProxy, tracingOf } from './filters.ts'
-import { balanced, listenerAt } from './forms.ts'
+import { balanced, type Json, listenerAt } from './forms.ts'
 import { readEscapeHatch } from './escape-hatches.ts'
 import { Called, routeTable } from './routes.ts'
 import { filtersForHosts, setsHost } from './host-script.ts'
@@ -26,8 +27,10 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
     if (routes) into.put('routes', routeTable(name, routes, askingForUnreached))
     const { stats } = namesOf(name, self)
     const hasHosts = setsHost(routes ?? [])
-    const filters = () => [
-      cluster === undefined ? httpManager(self, stats, name, filtersForHosts(hasHosts), tracing) : tcpProxy(self, stats, cluster),
+    const filters = (guards: readonly Json[] = []) => [
+      cluster === undefined
+        ? httpManager(self, stats, name, [...guards, ...filtersForHosts(hasHosts)], tracing)
+        : tcpProxy(self, stats, cluster),
     ]
     ways.set(name, { cluster, routes, filters, refusedMark: called.refusedMark })
     return ways.get(name)!
@@ -49,11 +52,12 @@ export function addOutbound(into: Configuration, plan: SidecarPlan): void {
       continue
     }
     const { id } = namesOf(name, self)
+    const { webAccess, portAccess, peer = '' } = plan.upstreams.get(name)?.resource ?? {}
     // With SO_REUSEPORT, another app's calls could arrive here and get this proxy's identity.
     const enable_reuse_port = into.around.hasExclusivePorts ? false : undefined
     const make = () =>
       listenerAt(id, listen, {
-        filter_chains: [{ filters: filters(), ...(refusedMark && { name: refusedMark }) }],
+        filter_chains: [{ filters: filters(pageFilters(webAccess ?? portAccess, peer)), ...(refusedMark && { name: refusedMark }) }],
         traffic_direction: 'OUTBOUND',
         enable_reuse_port,
         ...balanced(isBalanced),

@@ -17,6 +17,10 @@ export const derivedHostMeta = 'isthmus-derived-host'
 const neverDerived = '-'
 /** The value of `--host-header` that removes the operator's choice. */
 export const defaultHost = '@default'
+/** The value of `--host-header` that passes on the names which isthmus gives the service. */
+export const meshHost = '@mesh'
+/** A port accepts requests under these names from anyone. Browsers resolve `*.localhost` themselves. */
+export const loopbackHost = /^(?:(?:[\w-]+\.)*localhost\.?|127(?:\.\d{1,3}){3}|\[::1\])(?::\d+)?$/i
 /** Rails and others prefer these headers to Host, so a caller could choose another site with them. CGI and PHP read `_` and `.` as `-`. */
 export const forwardedHostHeaders = ['forwarded', ...['-', '_', '.'].flatMap(a => ['-', '_', '.'].map(b => `x${a}forwarded${b}host`))]
 export const foreignHost = 'cross-origin.invalid'
@@ -65,12 +69,21 @@ export function isHostHeader(value: string): boolean {
   return value.length <= 261 && /^(?:[\w.-]+|\[[\da-f:.]+\])(?::\d{1,5})?$/i.test(value)
 }
 
+export function isHostChoice(value: string): boolean {
+  return value === meshHost || isHostHeader(value)
+}
+
+/** True for `localhost` and loopback addresses, but not for the names below `localhost`. */
+export function isBareLoopback(host: string): boolean {
+  return loopbackHost.test(host) && !/\.localhost/i.test(host)
+}
+
 type Meta = Readonly<Record<string, string>>
 
 /** Returns the Host that the operator has chosen for a service. The empty string stands for the caller's Host. */
 export function hostHeaderOf(defaults: { meta?: Meta | undefined } | undefined): string | undefined {
   const { [hostHeaderMeta]: host, [derivedHostMeta]: derived } = defaults?.meta ?? {}
-  if (host !== undefined && host !== derived && isHostHeader(host)) return host
+  if (host !== undefined && host !== derived && isHostChoice(host)) return host
   return derived === neverDerived ? '' : undefined
 }
 
@@ -82,10 +95,20 @@ export function withHostHeader(meta: Meta, hostHeader: string | undefined): Meta
   return hostHeader ? { ...others, [hostHeaderMeta]: hostHeader } : { ...others, [derivedHostMeta]: neverDerived }
 }
 
-/** Returns the caller's Host if it differs from `appHost` only in its port, which signed URLs and the app's links need. Otherwise `appHost`. */
-export function hostForApp(head: AddressedHead, appHost: string): string {
+/**
+ * Returns the Host for an app whose address is `appHost`. The app's links and signed URLs need the caller's port, so that is kept if both
+ * names lead to the same machine. For example, a call to `api.vendor.localhost:9000` reaches an app at `localhost:8080` as `localhost:9000`.
+ * With `service`, the names that isthmus gives that service pass unchanged.
+ */
+export function hostForApp(head: AddressedHead, appHost: string, service?: string): string {
   const asked = head.authority ?? head.get('host') ?? ''
-  return hostName(asked) === hostName(appHost) ? asked : appHost
+  if (hostName(asked) === hostName(appHost) || (service !== undefined && isNameOf(service, asked))) return asked
+  return isBareLoopback(appHost) && loopbackHost.test(asked) ? hostName(appHost) + (/:\d{1,5}$/.exec(asked)?.[0] ?? '') : appHost
+}
+
+function isNameOf(service: string, host: string): boolean {
+  const [, first] = /^([\w.-]+?)\.(?:[\w-]+\.localhost|(?:virtual|service)(?:\.[\w-]+){0,6}\.consul)\.?$/.exec(hostName(host)) ?? []
+  return first === service.toLowerCase() && isHostHeader(host)
 }
 
 const hostName = (host: string) => host.replace(/:\d{1,5}$/, '').toLowerCase()

@@ -18,3 +18,7 @@ export interface HttpFacts {
 export interface RouteFacts extends HttpFacts {
   readonly target: string
 }
+
+export function isEventStream(response: { get(name: string): string | undefined } | undefined): boolean {
+  return /^text\/event-stream\s*(?:;|$)/i.test(response?.get('content-type') ?? '')
+}

@@ -5,7 +5,7 @@
  */
 import { hostKey } from '../names/imported-hosts.ts'
 import { type PartnerSites, siteLabel } from '../names/partner-sites.ts'
-import { isHostHeader } from './host-rewrite.ts'
+import { isBareLoopback, isHostHeader, loopbackHost } from './host-rewrite.ts'
 
 export interface WebAccess {
   /** The origins of `--allow-origin`, where `*` admits all, and the paths of `--allow-form-post` after `formPostPrefix`. */
@@ -31,9 +31,6 @@ interface Request {
 
 export const formPostPrefix = 'form-post:'
 
-/** A port accepts requests under these names from anyone. Browsers resolve `*.localhost` themselves. */
-const loopbackHost = /^(?:(?:[\w-]+\.)*localhost\.?|127(?:\.\d{1,3}){3}|\[::1\])(?::\d+)?$/i
-
 export function hostOfRequest(request: Request): string {
   return request.authority ?? request.get('host') ?? ''
 }
@@ -48,12 +45,17 @@ export function isOthersSite(host: string, { peer, sites }: CalledPartner): bool
   return (sites().peerOfName(name) ?? peer) !== peer && sites().ports.get(Number(port))?.includes(peer) === true
 }
 
+/** True if a browser may have added the cookies of local apps, which it sends to all ports of their host. */
+export function hasLocalCookies(request: Request): boolean {
+  return request.get('cookie') !== undefined && isBareLoopback(hostOfRequest(request)) && isFromBrowser(request)
+}
+
 /** Returns the origin that the operator would have to allow, which is empty if the page hides it. Undefined if the request may pass. */
 export function foreignOrigin(request: Request, access: WebAccess, called: CalledPartner): string | undefined {
   if (access.origins.includes('*')) return undefined
   const host = hostOfRequest(request)
   const isLoopback = loopbackHost.test(host)
-  if (!isLoopback && !isFromBrowser(request)) return undefined
+  if (!isLoopback && request.get('origin') === undefined && !isFromBrowser(request)) return undefined
   if (!isLoopback && !isAllowedHost(host, access, called)) return webOrigin(`http://${host}`)
   const [site, sent, referer] = [request.get('sec-fetch-site'), request.get('origin'), request.get('referer')]
   if (site === 'same-origin') return undefined
@@ -107,7 +109,7 @@ function isOwnSite(host: string, { peer, sites }: CalledPartner): boolean {
  * it cannot remove Accept-Language or add a `Sec-` header.
  */
 function isFromBrowser(request: Request): boolean {
-  if (request.get('sec-fetch-site') !== undefined || request.get('origin') !== undefined) return true
+  if (request.get('sec-fetch-site') !== undefined) return true
   // Node's fetch sends Sec-Fetch-Mode alone, or since Node 26, no Fetch Metadata to an insecure origin.
   if (request.get('sec-fetch-mode') !== undefined || (request.hasLowerCaseHost && request.get('accept-language') === '*')) return false
   if (request.get('accept-language') !== undefined && request.get('accept-encoding') !== undefined) return true

@@ -83,7 +83,19 @@ function empty({ kind, name }: Pick<ItemEntry, 'kind' | 'name'>): ItemEntry {
 }
 
 function split(entry: ItemEntry): { items: Item[]; fields: object } {
-  const common = new Set(['kind', 'name', 'meta', 'claims', 'createIndex', 'modifyIndex', 'sources', 'services', 'allPeers', 'exceptions'])
+  const common = new Set([
+    'kind',
+    'name',
+    'meta',
+    'claims',
+    'createIndex',
+    'modifyIndex',
+    'sources',
+    'services',
+    'allPeers',
+    'exceptions',
+    'earlierExports',
+  ])
   const fields = Object.fromEntries(Object.entries(entry).filter(([name]) => !common.has(name)))
   if (entry.kind === 'service-defaults') return { fields, items: [] }
   if (entry.kind === 'service-intentions') return { fields, items: entry.sources.map(source => ({ type: 'source', source })) }

@@ -2,6 +2,7 @@
  * A share is an export to a peer, together with an intention for one of the peer's services. A share has no record of its own. This
  * file converts between a share's terms and its intention source. mesh/access computes the changes that create and end shares.
  */
+import { splitExceptions } from './excepted-paths.ts'
 import { type Advice, type AdviceText, advise, advised, isthmus } from '../../lib/text/advice.ts'
 import { isEarly } from '../../lib/time/expiry.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
@@ -45,6 +46,8 @@ export interface PeerCaller {
 export interface ShareTerms {
   paths?: string[] | undefined
   methods?: string[] | undefined
+  /** Paths to deny, with all below them. They are added to the present ones, unless the requests are replaced. */
+  except?: string[] | undefined
   expiresAt?: string | undefined
   neverExpires?: boolean | undefined
   limits?: Quota | undefined
@@ -57,6 +60,8 @@ export interface ShareTerms {
   hostHeader?: string | undefined
   /** Whether the app gets its callers' certificates (config/forwarded-certs.ts). This also applies to all callers. */
   forwardCerts?: boolean | undefined
+  /** The services that are to be dialled at the new address from now on (catalog/dial-address.ts). */
+  redialled?: string[] | undefined
 }
 
 /** A changed config entry. The caller must delete an entry that has no sources or services left. */
@@ -105,17 +110,25 @@ export function permissionsOf({ paths = [], methods = [] }: ShareTerms): Permiss
 }
 
 /**
- * Returns the lists of paths and methods that would produce the source's L7 permissions. Returns undefined if the source is a denial, or if
+ * Returns the lists of paths, methods and exceptions that would produce the source's L7 permissions. Returns undefined if the source is a denial, or if
  * such lists cannot express its permissions.
  */
-export function requestTermsOf(source: IntentionSource): { paths: string[]; methods: string[] } | undefined {
+export function requestTermsOf(source: IntentionSource): { paths: string[]; methods: string[]; except: string[] } | undefined {
   const grant = grantOf(source)
   if (grant === undefined) return undefined
-  const matches = (grant.permissions ?? []).map(each => each.http ?? {})
+  const { except, others = [] } = splitExceptions(grant.permissions)
+  const matches = others.map(each => each.http ?? {})
   const exact = new Set(matches.map(each => each.pathExact && `${each.pathExact}/`))
   const paths = matches.flatMap(({ pathExact, pathPrefix }) => pathExact || (pathPrefix && !exact.has(pathPrefix) ? pathPrefix : []))
-  const terms = { paths, methods: matches[0]?.methods ?? [] }
-  return isSameJson(permissionsOf(terms) ?? [], grant.permissions ?? []) ? terms : undefined
+  const terms = { paths, methods: matches[0]?.methods ?? [], except }
+  return isSameJson(permissionsOf(terms) ?? [], others) ? terms : undefined
+}
+
+/** True if the request only takes paths out of a share. */
+export function onlyExcepts(terms: ShareTerms): boolean {
+  const { except = [], replace, replaceRequests, expiresAt, neverExpires, limits = {} } = terms
+  const others = [replace, replaceRequests, permissionsOf(terms), expiresAt, neverExpires, ...Object.values(limits)]
+  return except.length > 0 && !others.some(Boolean)
 }
 
 /** True if the source was marked as expired before its expiry time, because a clock was ahead. */
@@ -220,10 +233,11 @@ export function accessText(source: IntentionSource): string {
   const { action, description, permissions = [] } = source
   if (hasExpired(source)) return description!
   if (permissions.length === 0) return action === 'allow' ? 'all' : 'denied'
-  const texts = permissions.map(({ action: verdict, jwt, http = {} }) => {
+  const { except, others } = splitExceptions(permissions)
+  const texts = others?.map(({ action: verdict, jwt, http = {} }) => {
     const path = pathText(http)
     const words = [verdict === 'deny' && 'not', http.methods?.join('|'), path, http.header?.length && '(by header)', jwt && '(with JWT)']
     return words.filter(Boolean).join(' ')
   })
-  return texts.join(', ')
+  return `${texts?.join(', ') ?? 'all'}${except.length > 0 ? ` except ${except.join(', ')}` : ''}`
 }

@@ -88,14 +88,18 @@ export const Self = z.object({
   pod: z.object({ namespace: z.string(), name: z.string(), mode: z.enum(podModes).optional(), ports: z.array(z.number()) }).optional(),
   /** The source address that the service-defaults state. Unlike `app`, it is also set at a terminating gateway. */
   serviceSourceAddress: z.string().optional(),
+  /** True if an app on all addresses is dialled at 127.0.0.6, and not at the host's address (mesh/catalog/dial-address.ts). */
+  avoidsHostAddress: z.boolean().optional(),
   /** The app's ports that another service on the same node has registered at ::1. The sidecar does not try ::1 for these ports. */
   othersIpv6Ports: z.array(z.number()).optional(),
   /** True for the sidecars of `share --app` and `import --listen`. Their apps get `longWaitMs`, and are checked after a failed connection. */
   isManaged: z.boolean().optional(),
   /** Replaces the Host of authorized requests (mesh/match/host-rewrite.ts). */
   hostHeader: z.string().optional(),
-  /** Set instead of `hostHeader` if a Host that differs only in its port is passed on. */
+  /** Set instead of `hostHeader` if the app may get the caller's port (`hostForApp`). */
   appHost: z.string().optional(),
+  /** With `appHost`: the app gets the caller's Host if that is one of the service's own names. */
+  passesMeshNames: z.boolean().optional(),
   /** True if the app must get no other host, also in forwarding headers. */
   isOnlyHost: z.boolean().optional(),
   expose: z.array(ExposePath).default([]),
@@ -299,6 +303,8 @@ export const UpstreamResource = z.object({
   portAccess: webAccess.optional(),
   /** The same for calls by name, on a host with `up --dns`. */
   nameAccess: webAccess.optional(),
+  /** True for an imported port that admits no other origin. It refuses browsers that send the cookies of `localhost`. */
+  refusesLocalCookies: z.boolean().optional(),
   connectTimeoutMs: z.number().default(5000),
   /** Overrides the proxy's request timeout; 0 for none. */
   requestTimeoutMs: z.number().optional(),

@@ -1,7 +1,7 @@
 /** Warns of header modifications in a config entry that proxies would ignore. */
 import { isObject } from '../../lib/shape.ts'
 import { compileHeaderEdit, compileRequestEdit } from '../match/header-edit.ts'
-import { hostHeaderMeta, isHostHeader } from '../match/host-rewrite.ts'
+import { hostHeaderMeta, isHostChoice } from '../match/host-rewrite.ts'
 import { isHttpLike } from '../config/protocol.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
 
@@ -10,7 +10,7 @@ export function headerNotes(entry: ConfigEntry): string[] {
   if (['service-router', 'service-splitter', 'ingress-gateway', 'http-route'].includes(entry.kind)) collect(entry, false, problems)
   const host = entry.kind === 'service-defaults' ? entry.meta?.[hostHeaderMeta] : undefined
   if (entry.kind === 'service-defaults' && host !== undefined) {
-    if (!isHostHeader(host)) problems.push(`Meta.${hostHeaderMeta} changes nothing here: write HOST or HOST:PORT`)
+    if (!isHostChoice(host)) problems.push(`Meta.${hostHeaderMeta} changes nothing here: write HOST, HOST:PORT or @mesh`)
     else if (!isHttpLike(entry.protocol ?? '')) problems.push(`Meta.${hostHeaderMeta} changes nothing here: it needs an HTTP service`)
   }
   return [...new Set(problems)]

@@ -2,6 +2,7 @@
  * Finds settings that restrict access but that no proxy would enforce. Writing such a setting is refused. If one is stored
  * already, it still loads, and is reported as a problem.
  */
+import { invalidDialAddress } from '../catalog/dial-address.ts'
 import { matchOf } from '../edge/api-gateway.ts'
 import { isParent, listenersOf, servicesOf } from '../edge/binding.ts'
 import { routeMatchOf } from '../edge/edge-routes.ts'
@@ -18,7 +19,8 @@ import { invalidSourceMeta } from '../catalog/source-address.ts'
 
 /** Returns the first unenforced setting of an entry, without regard to other entries. */
 export function unenforcedSetting(entry: ConfigEntry): Unenforced | undefined {
-  if (entry.kind === 'service-defaults') return unenforcedExtension(entry.envoyExtensions) ?? invalidSourceMeta(entry.meta)
+  if (entry.kind === 'service-defaults')
+    return unenforcedExtension(entry.envoyExtensions) ?? invalidSourceMeta(entry.meta) ?? invalidDialAddress(entry.meta)
   if (entry.kind === 'proxy-defaults') return unenforcedExtension(entry.envoyExtensions)
   if (entry.kind === 'http-route') return ofRoute(entry)
   if (entry.kind === 'api-gateway') return ofListeners(entry)

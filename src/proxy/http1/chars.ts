@@ -36,12 +36,13 @@ export const methodByte = table(set => set("!#$%&'*+-.^_`|~" + digits + upper, 1
 /**
  * Bytes allowed in a request target: visible ASCII except `#`, because fragments are never sent. RFC 3986 also excludes quotes, angle
  * brackets and backslashes, but clients send them. Intentions treat a backslash in a path as a slash (mesh/match/path.ts). The `?` has
- * the value 2.
+ * the value 2. Bytes above ASCII have the value 3: clients send raw UTF-8 in a query, and it is allowed only there.
  */
 export const targetByte = table((set, bytes) => {
   for (let byte = 0x21; byte < 0x7f; byte++) bytes[byte] = 1
   set('#', 0)
   set('?', 2)
+  bytes.fill(3, 0x80)
 })
 
 /** Bytes of host names and IPv4 addresses. IPv6 addresses are checked separately. */

@@ -391,12 +391,15 @@ class Connection implements HttpConnection, ExchangeOwner, Watched {
     }
   }
 
-  /** Handles a half-close by the client. The client may still read (RFC 9112 9.6), so each complete request gets its response. */
+  /**
+   * Handles a half-close by the client. The client may still read (RFC 9112 9.6), so each complete request gets its response.
+   * An open event stream is canceled instead: its clients leave that way, and it may never send the data that would reveal a closed socket.
+   */
   private ended(): void {
     if (this.phase === tunnelling) return this.tunnel!.clientEnd()
     if (this.phase !== exchanging && this.heldData === undefined) return this.linger()
     this.halfClosed = this.hasMoved = true
-    if (this.isAbandoned) this.stream.destroy()
+    if (this.isAbandoned || this.exchange.isSendingEvents) this.stream.destroy()
     else if (this.phase === exchanging && this.exchange.hasWaited) this.exchange.probeClient()
   }
 

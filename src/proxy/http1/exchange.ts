@@ -4,6 +4,7 @@
  * aborted so that an incomplete response cannot look complete. A stream that has carried connection-based authentication (NTLM, Negotiate)
  * is never released: it stays private to this client, and ends with its connection.
  */
+import { isEventStream } from '../../mesh/match/http-facts.ts'
 import type { ByteStream } from '../io/byte-stream.ts'
 import { BodyReader } from './body.ts'
 import type { AttemptEnd } from '../../mesh/balance/request-attempts.ts'
@@ -192,6 +193,10 @@ export class Exchange implements UpstreamOwner, ResponseReceiver {
 
   get isResponseUnframed(): boolean {
     return this.relay.headDone && this.relay.endsWithConnection
+  }
+
+  get isSendingEvents(): boolean {
+    return this.active && this.relay.headDone && isEventStream(this.relay.head)
   }
 
   get hasWholeRequest(): boolean {

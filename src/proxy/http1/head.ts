@@ -119,7 +119,7 @@ export class RequestHead extends Fields {
     for (let kind = 0; at < stop; at++) {
       kind = kinds[buffer[at]!]!
       if (kind === 1) continue
-      if (kind === 0) break
+      if (kind === 0 || (kind === 3 && this.queryAt < 0)) break
       if (this.queryAt < 0) this.queryAt = at - base
     }
     this.targetSeen = at - base

@@ -66,7 +66,7 @@ export interface Opened {
 export interface Refused {
   ok: false
   status: number
-  /** Response body, sent as text/plain. */
+  /** Response body. It is text/plain, unless `headers` begins with `content-type`. */
   body: string
   /** The reason as a log states it, if that differs from the body. */
   text?: string

@@ -27,10 +27,10 @@ const phrases: Record<number, string> = {
  * turn. `head` is true for a HEAD request, whose response has no body.
  */
 export function localReply(status: number, body: string, connection: string, head: boolean, headers?: readonly string[]): string {
-  let more = connection
+  let more = headers?.[0] === 'content-type' ? connection : `content-type: text/plain\r\n${connection}`
   if (headers !== undefined) for (let i = 0; i < headers.length; i += 2) more += `${headers[i]!}: ${headers[i + 1]!}\r\n`
   const length = Buffer.byteLength(body, 'latin1')
-  return `HTTP/1.1 ${status} ${phrases[status] ?? ''}\r\ncontent-length: ${length}\r\ncontent-type: text/plain\r\n${more}\r\n${head ? '' : body}`
+  return `HTTP/1.1 ${status} ${phrases[status] ?? ''}\r\ncontent-length: ${length}\r\n${more}\r\n${head ? '' : body}`
 }
 
 /** Envoy's message for a request whose upstream connection failed. */

@@ -329,7 +329,7 @@ function pathEnd(target: string): number {
   let query = -1
   for (let i = 0; i < target.length; i++) {
     const kind = targetByte[target.charCodeAt(i)]
-    if (kind === 1) continue
+    if (kind === 1 || (kind === 3 && query >= 0)) continue
     if (kind !== 2) return -1
     if (query < 0) query = i
   }

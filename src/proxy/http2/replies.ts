@@ -21,7 +21,7 @@ export function localReply(
     return 200
   }
   const bytes = Buffer.from(body)
-  const fields = ['content-type', 'text/plain', 'content-length', String(bytes.length)]
+  const fields = [...(headers[0] === 'content-type' ? [] : ['content-type', 'text/plain']), 'content-length', String(bytes.length)]
   const bodiless = request.method === 'HEAD'
   stream.sendHeaders([':status', String(status), ...fields, ...headers], undefined, bodiless)
   if (!bodiless) stream.sendData(bytes, true)

@@ -3,13 +3,15 @@
  * Local callers may reach the app of a pod or of `isthmus run` at ::1 in place of 127.0.0.1 (lib/dial/loopback.ts). In a pod, the app's
  * `fallback` address is tried if the connection is refused.
  */
+import { isSameJson } from '../../lib/collections/same-json.ts'
+import { type HostRoute, hostRouteOf } from '../../lib/dial/host-source.ts'
 import type { Socket } from 'node:net'
 import { dialApp, dialFromSource } from '../../lib/dial/app.ts'
 import { type Dialed } from '../../lib/dial/connect.ts'
-import { ipv4Loopback, Loopback } from '../../lib/dial/loopback.ts'
+import { ipv4Loopback, ipv4LoopbackOf, Loopback } from '../../lib/dial/loopback.ts'
 import { defaultPartnerSource, dialForPartner } from '../../lib/dial/partner-source.ts'
 import { podSourceAddress } from '../../mesh/catalog/kubernetes.ts'
-import { isSourceAddress } from '../../mesh/catalog/source-address.ts'
+import { hostSource, isSourceAddress } from '../../mesh/catalog/source-address.ts'
 import type { Self } from '../../mesh/snapshot/snapshot.ts'
 
 type App = NonNullable<Self['app']>
@@ -24,6 +26,8 @@ export interface AppAddressOptions {
   runsApp?: boolean | undefined
 }
 
+const retestMs = 2000
+
 const isRefused = (dialed: Dialed<Socket>) => !dialed.ok && dialed.cause === 'ECONNREFUSED'
 
 /** Returns the source address of partners for an app that has none of its own; undefined if they look like local callers. */
@@ -36,6 +40,7 @@ export class AppAddress {
   readonly #loopback = new Loopback()
   readonly #options: AppAddressOptions
   #self: Self | undefined
+  #route: { app: App; found: HostRoute | 'testing' | undefined; atMs: number } | undefined
 
   constructor(options: AppAddressOptions = {}) {
     this.#options = options
@@ -48,6 +53,7 @@ export class AppAddress {
   update(self: Self): void {
     if (self === this.#self) return
     this.#self = self
+    this.partnerRoute()
     if (!self.app || !this.#mayFallBack(self.app)) return
     const paths = [...self.expose, ...(self.exposedChecks?.paths ?? [])]
     for (const port of new Set([self.app.port, ...paths.map(each => each.localPathPort)])) if (port) void this.#loopback.observe(port)
@@ -56,19 +62,35 @@ export class AppAddress {
   /** Connects for a local caller. */
   dial(app: App, timeoutMs: number, connect: (app: App, timeoutMs: number) => Promise<Dialed<Socket>> = dialApp): Promise<Dialed<Socket>> {
     const dial: Dial = at => connect(at, timeoutMs)
-    const first = this.#mayFallBack(app)
-      ? this.#loopback.connect(app.port, address => dial({ ...app, address }), isRefused)
-      : dialFromSource(app, dial)
-    return withFallback(first, app, at => dialFromSource(at, dial))
+    const dialAt: Dial = at => dialFromSource({ ...at, avoidsHostAddress: this.#self?.avoidsHostAddress }, dial)
+    const first = this.#mayFallBack(app) ? this.#loopback.connect(app.port, address => dial({ ...app, address }), isRefused) : dialAt(app)
+    return withFallback(first, app, dialAt)
   }
 
   /** Connects for a caller of a peer, or a guest. */
   dialForPartner(app: App, self: Self, dial: Dial): Promise<Dialed<Socket>> {
     const dialAt: Dial = at => {
       const source = this.#hasStatedSource(at) ? undefined : partnerSourceOf(self)
-      return source === undefined ? dialFromSource(at, dial) : dialForPartner(at, source, dial)
+      const target = { ...at, avoidsHostAddress: self.avoidsHostAddress }
+      return source === undefined ? dialFromSource(target, dial) : dialForPartner(target, source, dial)
     }
     return withFallback(dialAt(app), app, dialAt)
+  }
+
+  /** Returns the last known problem of the partners' route to the app, and tests it again in the background. */
+  partnerRoute(): HostRoute | 'testing' | undefined {
+    const self = this.#self
+    const address = self?.app && !self.app.socketPath && (self.app.port || self.app.tls) ? ipv4LoopbackOf(self.app.address) : undefined
+    if (!self?.app || !address || (this.#hasStatedSource(self.app) ? self.app.sourceAddress : partnerSourceOf(self)) !== hostSource)
+      return undefined
+    const app = { ...self.app, address, avoidsHostAddress: self.avoidsHostAddress }
+    if (!isSameJson(this.#route?.app, app)) this.#route = { app, found: 'testing', atMs: -Infinity }
+    const route = this.#route!
+    if (performance.now() - route.atMs > retestMs) {
+      route.atMs = performance.now()
+      void hostRouteOf(app).then(found => (route.found = found))
+    }
+    return route.found
   }
 
   #hasStatedSource({ sourceAddress }: App): boolean {

@@ -65,7 +65,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
   calledRule: CallerRule | undefined
   tokens: Carried | undefined
   decision: DecisionLabel | 'none' = 'none'
-  private rewritten: { host: string; asked: string } | undefined
+  /** The app's configured host, the Host that it got, and the one that the caller sent. */
+  private rewritten: { host: string; sent: string; asked: string } | undefined
   /** The Host that a plaintext caller sent, if the app serves TLS. */
   private plaintextHost: string | undefined
   private usage: Usage | undefined
@@ -111,7 +112,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     const host = self.hostHeader ?? self.appHost
     if (host !== undefined) {
       this.head = asSent(this.head)
-      this.rewritten = { host, asked: rewriteHost(head, self.hostHeader ?? hostForApp(head, host)) }
+      const sent = self.hostHeader ?? hostForApp(head, host, self.passesMeshNames ? self.service : undefined)
+      this.rewritten = { host, sent, asked: rewriteHost(head, sent) }
       if (self.isOnlyHost) for (const name of forwardedHostHeaders) head.remove(name)
       return refused
     }
@@ -144,6 +146,8 @@ export class InboundRequest<Pool> implements RequestAuthorization {
     if (asked === undefined) return
     const { app } = this.options.binding().plan.self
     const isForeign = this.caller?.peer !== ''
+    if (rewritten !== undefined && rewritten.sent !== rewritten.host && rewritten.sent !== asked)
+      restoreHost(head, rewritten.sent, asked, isForeign)
     if (rewritten !== undefined) restoreHost(head, rewritten.host, asked, isForeign)
     else if (app?.tls) restoreCookieDomains(head, app.tls.serverName, asked, isForeign)
     // Whatever Host it gets, an appliance may set cookies for its own address.

@@ -516,7 +516,7 @@ export class Inbound {
     this.#quotas.update(binding.plan)
     const hadFormer = this.#former.forOpenRequests !== undefined
     this.#former.update(binding.plan)
-    const appAddress = JSON.stringify(binding.plan.self.app)
+    const appAddress = JSON.stringify([binding.plan.self.app, binding.plan.self.avoidsHostAddress])
     if (appAddress !== this.#appAddress) {
       for (const pool of this.#allAppPools) {
         pool.setKey(appAddress)

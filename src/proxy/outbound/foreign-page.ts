@@ -1,9 +1,9 @@
-/** Keeps foreign web pages from imported ports and names, and each partner's cookies from the other partners (mesh/match/web-access.ts). */
+/** Keeps foreign web pages from imported ports and names, and from each partner the cookies that are not its own (mesh/match/web-access.ts). */
 import { RecentMap } from '../../lib/collections/recent-map.ts'
 import { shellWord } from '../../lib/text/shell-word.ts'
 import { isFormPostPath } from '../../mesh/match/allowed-origin.ts'
-import { foreignOrigin, hasAllowedHost, hostOfRequest, isFormPost, isOthersSite } from '../../mesh/match/web-access.ts'
-import type { PartnerSites } from '../../mesh/names/partner-sites.ts'
+import { foreignOrigin, hasAllowedHost, hasLocalCookies, hostOfRequest, isFormPost, isOthersSite } from '../../mesh/match/web-access.ts'
+import { type PartnerSites, siteUrl } from '../../mesh/names/partner-sites.ts'
 import { parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
 import { isVirtualAddress } from '../../mesh/plan/virtual-address.ts'
@@ -38,7 +38,7 @@ export class PageGuard {
     const called = { peer: upstream.peer, sites: this.#currentSites }
     if (isOthersSite(hostOfRequest(head), called)) return othersSite
     const origin = access && foreignOrigin(head, access, called)
-    if (origin === undefined) return undefined
+    if (origin === undefined) return upstream.refusesLocalCookies && !isByName && hasLocalCookies(head) ? cookiePage(upstream) : undefined
     if (isVirtualAddress(hostOfRequest(head).split(':')[0]!)) return bareAddress
     const command = `isthmus import SERVICE@PEER${this.#plan?.self.isManaged ? '' : ' --for CALLER'}`
     const refusedUnless = (condition: string, flag: string) =>
@@ -67,6 +67,23 @@ export class PageGuard {
       return 'refuse'
     }
   }
+}
+
+/**
+ * Only a request to a bare loopback name gets this page, so no foreign page can read it. `siteUrl` accepts only names that need no escapes.
+ * Returns undefined if the port has no address for browsers.
+ */
+function cookiePage({ service, peer, protocol, listen }: UpstreamResource): Refused | undefined {
+  const url = listen && siteUrl({ service, peer, protocol }, listen)
+  if (url === undefined) return undefined
+  const body = `<!doctype html>
+<title>Open ${url}</title>
+<p>isthmus: your browser has sent the cookies of this host's local apps, which ${peer} must not get. Open <a href="${url}/">${url}</a> instead.
+<p>If a link of the app has led you here, ask the operator of ${peer} to repeat its <code>isthmus share ${service}</code> with <code>--host-header @mesh</code>.
+<p>To use this address anyway, and send those cookies to ${peer}, run: <code>isthmus import ${service}@${peer} --allow-origin http://localhost:${listen!.port}</code>
+`
+  const text = `the request has the cookies of localhost; open ${url} instead`
+  return { ok: false, status: 403, body, text, reason: 'foreign-page', headers: ['content-type', 'text/html', 'cache-control', 'no-store'] }
 }
 
 function sitesOf(plan: SidecarPlan | undefined): PartnerSites {

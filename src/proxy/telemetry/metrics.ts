@@ -139,6 +139,7 @@ export class ProxyMetrics {
     /** The port that was taken for port 0 in `envoy_prometheus_bind_addr`. */
     freeOutletPort: (): number | undefined => undefined,
     isBinding: (): boolean => false,
+    appRoute: (): string | undefined => undefined,
     /** The faults of the names of `up --dns`; undefined unless this sidecar has checked them. */
     namesFaults: (): NamesFault[] | undefined => undefined,
     open: new Map<Direction, () => number>(),

@@ -2,6 +2,7 @@
  * The record of one request or TCP connection, the same for every protocol. Handlers only store references in it. They are converted to text
  * only when the recorder needs it, so a request that is not logged, traced or tapped costs only a few assignments.
  */
+import { isEventStream } from '../../mesh/match/http-facts.ts'
 import type { FailureMark } from '../../mesh/failures/failure-marks.ts'
 import type { ClientSocket } from '../sockets/client-socket.ts'
 import { hostPort } from '../../lib/net/address.ts'
@@ -216,8 +217,9 @@ export class RequestRecord implements RequestFacts {
    */
   private get isTransfer(): boolean {
     const { status, requestBytes } = this.outcome
-    const isEventStream = this.response?.get('content-type')?.startsWith('text/event-stream') === true
-    return this.respondedMs !== 0 && status !== 101 && (isEventStream || this.responseMs <= slowMs || requestBytes >= uploadBytes)
+    return (
+      this.respondedMs !== 0 && status !== 101 && (isEventStream(this.response) || this.responseMs <= slowMs || requestBytes >= uploadBytes)
+    )
   }
 
   /** True if a TCP connection failed or was denied. */

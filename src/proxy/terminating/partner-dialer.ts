@@ -16,7 +16,8 @@ export class PartnerDialer implements OutsideDialer {
   }
 
   get key(): string {
-    return `${this.#dialer.key} ${this.#linked().self.serviceSourceAddress ?? ''}`
+    const { serviceSourceAddress = '', avoidsHostAddress } = this.#linked().self
+    return `${this.#dialer.key} ${serviceSourceAddress} ${avoidsHostAddress}`
   }
 
   dial(endpoint: Endpoint, timeoutMs: number): Promise<Dialed<Socket>> {
@@ -24,6 +25,7 @@ export class PartnerDialer implements OutsideDialer {
     const source = partnerSourceOf(self)
     if (source === undefined) return this.#dialer.dial(endpoint, timeoutMs)
     // The source address `host` may also replace the destination, but a certificate is verified for the registered one.
-    return dialForPartner(endpoint, source, at => this.#dialer.dial(tls ? { ...at, address: endpoint.address } : at, timeoutMs))
+    const target = { ...endpoint, avoidsHostAddress: self.avoidsHostAddress }
+    return dialForPartner(target, source, at => this.#dialer.dial(tls ? { ...at, address: endpoint.address } : at, timeoutMs))
   }
 }

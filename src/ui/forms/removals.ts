@@ -3,6 +3,7 @@ import type { keptKeys } from '../../mesh/validation/kept-keys.ts'
 
 const blocks: { [Kept in (typeof keptKeys)[number] as Kept['key']]: Kept['block'] } = {
   'isthmus-source-address': 'Meta',
+  'isthmus-dial-address': 'Meta',
   'isthmus-host-header': 'Meta',
   'isthmus-derived-host': 'Meta',
   'isthmus-forward-certs': 'Meta',

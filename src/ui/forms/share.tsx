@@ -95,6 +95,7 @@ interface ShareFormProps {
 function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
   const initial = {
     paths: row?.Paths?.join(' ') ?? '',
+    except: row?.Except?.join(' ') ?? '',
     methods: row?.Methods?.join(' ') ?? '',
     rate: String(row?.RequestsPerSecond ?? ''),
     concurrency: String(row?.MaxConcurrentRequests ?? ''),
@@ -125,7 +126,7 @@ function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
   const isApp = fields.url !== ''
   const isTls = /^https:/i.test(fields.url)
   const run = async () => {
-    const { service, peer, paths, methods, ttl, rate, concurrency } = fields
+    const { service, peer, paths, except, methods, ttl, rate, concurrency } = fields
     const caller = fields.caller || defaultCaller
     if (service !== given.service) demandLocal(service, 'Name a service of this cluster.')
     if (service !== given.service && !isApp) await demandKnown(service, services)
@@ -137,11 +138,13 @@ function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
     const requests = {
       Paths: isEdited('paths') ? words(paths) : stored?.Paths,
       Methods: isEdited('methods') ? words(methods.toUpperCase()) : stored?.Methods,
-      ReplaceRequests: row !== undefined,
+      Except: isEdited('except') ? words(except) : stored?.Except,
+      // Rules that the form cannot show are replaced only by paths or methods.
+      ReplaceRequests: row !== undefined && (row.Paths !== undefined || isEdited('paths') || isEdited('methods')),
     }
     const terms = {
       Callers: [nameText(row ? { service: caller, peer } : typedService({ service: caller, peer }, peers))],
-      ...((isEdited('paths') || isEdited('methods')) && requests),
+      ...((isEdited('paths') || isEdited('except') || isEdited('methods')) && requests),
       ...(ttl === never ? { NeverExpires: true } : ttl && { TTL: `${ttl}${leftS}s` }),
       Limits: {
         ...(isEdited('rate') && { RequestsPerSecond: Number(rate), RequestsMaxBurst: 0 }),
@@ -207,6 +210,7 @@ function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
       )}
       <div class="fields">
         <Field label="Only these paths" placeholder="Such as /v1" {...bind('paths')} />
+        <Field label="Except these paths" placeholder="Such as /admin" {...bind('except')} />
         <Field label="Only these methods" placeholder="Such as GET" {...bind('methods')} />
       </div>
       <div class="fields">

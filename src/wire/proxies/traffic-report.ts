@@ -213,6 +213,8 @@ export const TrafficReport = z.object({
   unboundMetrics: name.optional(),
   /** True while a sidecar has not tried all its ports, so that `unbound` is incomplete. */
   isBinding: z.boolean().optional(),
+  /** A `HostRoute` of lib/dial/host-source.ts, or `testing`. Absent if partners reach the app without a problem. */
+  appRoute: name.optional(),
   /** Recent inbound call and error rates for each peer. The row with an empty `peer` covers all callers. */
   history: z
     .array(z.object({ peer: name, calls: rates, errors: rates }))

@@ -43,6 +43,8 @@ export type UnshareRequest = z.output<typeof UnshareRequest>
 export const ShareRequest = UnshareRequest.omit({ peers: true, lift: true }).extend({
   paths: names,
   methods: names,
+  /** Adds to the excepted paths. With `replace` or `replaceRequests`, it is the whole list; only `replace` empties it by omission. */
+  except: z.array(z.string()).max(1000).optional(),
   ttlMs: duration('TTL').optional(),
   /** Removes the expiry, and keeps the other terms. */
   neverExpires: z.boolean().optional(),
@@ -120,6 +122,8 @@ export interface ShareRow {
    */
   Paths?: string[] | undefined
   Methods?: string[] | undefined
+  /** The paths that are taken out of the share, if it has any and `Paths` is present. */
+  Except?: string[] | undefined
   Limits: string
   RequestsPerSecond?: number | undefined
   RequestsMaxBurst?: number | undefined

@@ -11,6 +11,7 @@ const labels = new Map([
   ['--host-header', 'Host header'],
   ['--source-address', 'Source address'],
   ['--path', 'Only these paths'],
+  ['--except', 'Except these paths'],
   ['--method', 'Only these methods'],
   ['--rate', 'Requests per second'],
   ['--listen', 'Port'],

@@ -44,8 +44,12 @@ await t.test('isthmus apply', { skip: needsLinux('further loopback addresses') }
   t.match(await vendor.run(`apply ${imports}`), { stdout: 'Nothing was changed.\n', stderr: /^$/ })
 
   await t.test('listed terms replace the stored ones', async t => {
+    list('with: vendor, path: /, except: [/b/, /c], for: 1h')
+    await answers(403, '/b')
+    await answers(200, '/d')
     list('with: vendor, path: /b, for: 1h')
     await answers(403, '/a')
+    await answers(200, '/b')
     t.match((await shares())[0], { Limits: /^$/, ExpiresAt: first!.ExpiresAt }, 'and the expiry is not extended')
     t.match(await acme.run(`apply ${imports}`), { code: 1, stderr: /follows .*acme\.yaml/ }, 'a host has one file')
   })

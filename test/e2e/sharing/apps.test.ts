@@ -149,6 +149,18 @@ await t.test('concurrent commands lose nothing', async t => {
   slowCall = call(apiPort, '/slow', { timeoutMs: 120_000 })
 })
 
+await t.test('a port refuses a browser that sends the cookies of localhost, until the advised import', async t => {
+  const browse = (host: string) => call(apiPort, '/', { headers: { host, cookie: 'local=secret', 'sec-fetch-site': 'none' } })
+  const page = await browse(`localhost:${apiPort}`)
+  t.match(page, { status: 403, headers: { 'content-type': 'text/html' }, text: `href="http://api.vendor.localhost:${apiPort}/"` })
+  const atOwnName = await browse(`api.vendor.localhost:${apiPort}`)
+  t.match(atOwnName.json, { host: `localhost:${apiPort}`, cookie: 'local=secret' }, 'the linked address passes, with its port')
+  t.equal(atOwnName.headers.location, `https://api.vendor.localhost:${apiPort}/next`, 'and a redirect leads back to it')
+  await acme.run(/<code>isthmus (import .*?)<\/code>/.exec(page.text)![1]!)
+  t.equal((await browse(`localhost:${apiPort}`)).status, 200, 'the opt-out works')
+  await acme.run('import api@vendor --allow-origin=')
+})
+
 await t.test('a port refuses foreign web pages', async t => {
   const post = () => call(apiPort, '/', { method: 'POST', headers: { origin: 'https://news.example' } })
   t.match(await post(), { status: 403, text: '--allow-origin https://news.example' })
@@ -175,6 +187,10 @@ await t.test("an app gets the caller's Host header only if the operator allows t
     until(`the app gets ${host}`, async () => (await call(apiPort, '/', { headers })).text.includes(`"host":"${host}"`))
   t.match((await choose('')).text, 'Host header as the caller sends it', 'the diff shows the choice')
   await gets('hr.example')
+  await choose('@mesh')
+  await gets(`localhost:${oldApp}`)
+  const name = { host: 'api.vendor.localhost:9000' }
+  t.has((await call(apiPort, '/', { headers: name })).json, name, "@mesh passes on the service's own name")
   await choose('@default')
   await gets(`localhost:${oldApp}`)
 })

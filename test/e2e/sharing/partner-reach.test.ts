@@ -82,6 +82,25 @@ await t.test("foreign web pages cannot use a sidecar's upstream to a peer", asyn
   t.equal(await post(flagPort, 'https://shop.example'), 403, 'the port of --upstream refuses the page too')
 })
 
+await t.test('--except denies a path in every spelling', async t => {
+  await share('api', '--except', '/admin/')
+  for (const path of [
+    '/admin',
+    '/admin/',
+    '/admin/x',
+    '/ADMIN',
+    '//admin',
+    '/%61dmin',
+    '/admin;x',
+    '/admin%2fx',
+    '/x/../admin',
+    '/admin?x',
+  ])
+    t.equal((await call(partner!.api, path, { method: 'POST' })).status, 403, path)
+  for (const path of ['/', '/administration', '/x/admin']) t.equal((await call(partner!.api, path)).status, 200, path)
+  await share('api', '--replace')
+})
+
 await t.test('an explicit source address applies to partners too', async t => {
   await write({ Kind: 'service-defaults', Name: 'db', Protocol: 'tcp', Meta: { 'isthmus-source-address': '127.0.0.1' } })
   t.ok(await until('the app sees 127.0.0.1', async () => (await exchange(partner!.db, 'x')) === '127.0.0.1'))

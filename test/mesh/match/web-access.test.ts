@@ -1,6 +1,6 @@
 // Which requests an imported port takes for those of a foreign web page.
 import t from 'tap'
-import { foreignOrigin, isOthersSite } from '../../../src/mesh/match/web-access.ts'
+import { foreignOrigin, hasLocalCookies, isOthersSite } from '../../../src/mesh/match/web-access.ts'
 import { parseMeshName } from '../../../src/mesh/plan/mesh-names.ts'
 
 const access = { origins: ['https://app.example'], hosts: ['api.vendor.example'] }
@@ -109,4 +109,13 @@ t.test('an admitted path opens only the form posts that replace the window', asy
     'a rebound host name': { ...login, host: 'news.example:9000' },
   }
   for (const [name, request] of Object.entries(others)) t.not(verdict(request, given), undefined, name)
+})
+
+t.test("only a browser's cookies at a bare loopback name may be those of local apps", async t => {
+  const has = (headers: Record<string, string | undefined>) =>
+    hasLocalCookies({ method: 'GET', path: '/', get: name => ({ host: 'localhost:9000', cookie: 'a=1', ...headers })[name] })
+  for (const host of ['localhost:9000', 'localhost.:9000', '127.0.0.1:9000', '[::1]:9000']) t.ok(has({ ...link, host }), host)
+  t.notOk(has({ ...link, host: 'api.vendor.localhost:9000' }), "the partner's own name")
+  t.notOk(has({ ...link, cookie: undefined }), 'a browser without cookies')
+  t.notOk(has({ origin: 'http://localhost:9000' }), 'a program that sends an Origin')
 })

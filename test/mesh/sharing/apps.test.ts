@@ -78,8 +78,8 @@ function hostAfter(commands: string[], { asked = 'other.test', meta = {}, before
     ;[defaults] = shareApp(entries, { service: 'wiki', app, before }, [], { hostHeader })
     before = withChange(before, { app })
   }
-  const { hostHeader, appHost } = appHostOf(before, hostHeaderOf(defaults))
-  return hostHeader ?? (appHost ? hostForApp({ authority: asked } as any, appHost) : asked)
+  const { hostHeader, appHost, passesMeshNames } = appHostOf(before, hostHeaderOf(defaults))
+  return hostHeader ?? (appHost ? hostForApp({ authority: asked } as any, appHost, passesMeshNames ? 'wiki' : undefined) : asked)
 }
 
 t.test('an app gets the host of its address, unless the operator has chosen another', async t => {
@@ -91,12 +91,23 @@ t.test('an app gets the host of its address, unless the operator has chosen anot
   t.equal(hostAfter(['http://a.test ', 'http://b.test @default']), 'b.test', 'until it is undone')
 })
 
-t.test("only a caller's Host with the app's name keeps its port", async t => {
+t.test("only a caller's Host that leads to the same machine keeps its port", async t => {
   t.equal(hostAfter(['8080'], { asked: 'LocalHost:9000' }), 'LocalHost:9000', 'the same name')
   t.equal(hostAfter(['http://[::1]:8080'], { asked: '[::1]:9000' }), '[::1]:9000', 'the same IPv6 address')
-  for (const asked of ['', 'localhost.', 'hr.localhost:8080', 'localhost:80@hr', 'localhost:1:2', 'localhost:80,hr'])
+  for (const asked of ['127.0.0.1:9000', '[::1]:9000', 'localhost.:9000', 'hr.localhost:9000', 'wiki.vendor.localhost:9000'])
+    t.equal(hostAfter(['8080'], { asked }), 'localhost:9000', `${asked} keeps only its port`)
+  t.equal(hostAfter(['http://app:8080'], { asked: 'localhost:9000' }), 'app:8080', 'an app on another machine')
+  for (const asked of ['', 'localhost:80@hr', 'localhost:1:2', 'localhost:80,hr'])
     t.equal(hostAfter(['8080'], { asked }), 'localhost:8080', JSON.stringify(asked))
   t.equal(hostAfter(['https://a.test'], { asked: 'a.test:9000' }), 'a.test', 'a site has a fixed port')
+})
+
+t.test("@mesh passes on the service's own names, and no other", async t => {
+  const own = ['Wiki.vendor.localhost:9000', 'wiki.virtual.vendor.consul', 'wiki.virtual.consul.', 'wiki.service.vendor.peer.consul:80']
+  for (const asked of own) t.equal(hostAfter(['http://a.test @mesh'], { asked }), asked, asked)
+  const others = ['hr.vendor.localhost', 'wiki.localhost', 'wiki.hr.vendor.localhost', 'hr.wiki.vendor.localhost', 'hr.virtual.consul']
+  for (const asked of [...others, 'wiki.virtual.consul.hr.test', 'wiki.vendor.localhost:80@hr', 'wiki.hr.test'])
+    t.equal(hostAfter(['http://a.test @mesh'], { asked }), 'a.test', asked)
 })
 
 t.test('a stored app gets the host of its address too', async t => {

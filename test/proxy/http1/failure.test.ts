@@ -206,6 +206,39 @@ t.test('a client that half-closes gets its response, however late both come', as
   }
 })
 
+t.test('a query may have raw UTF-8, and the app gets the same bytes', async t => {
+  const target = Buffer.from('/?q=café').toString('latin1')
+  const served = await raw(t, (socket, chunk) => socket.write(ok(String(chunk.includes(target)))))
+  t.match(await once(served.port, get(target).replace('\r\n\r\n', '\r\nConnection: close\r\n\r\n')), /true$/)
+})
+
+t.test('a half-close after the response head cancels an event stream, and no other response', async t => {
+  const waiting: Socket[] = []
+  const served = await raw(t, socket => void waiting.push(socket))
+  const halfClosed = async (type: string, isEarly = false) => {
+    const client = new RawClient(served.port)
+    client.send(get())
+    if (isEarly) client.socket.end()
+    await eventually(() => waiting.length > 0)
+    await new Promise(resolve => setTimeout(resolve, 50))
+    const app = waiting.pop()!
+    app.write(`HTTP/1.1 200 OK\r\ncontent-type: ${type}\r\ntransfer-encoding: chunked\r\n\r\n`)
+    await client.until('chunked')
+    client.socket.end()
+    return { app, client }
+  }
+  const { app: canceled } = await halfClosed('Text/Event-Stream; charset=utf-8')
+  await t.resolves(
+    eventually(() => canceled.readableEnded || canceled.destroyed),
+    'the app learns of it',
+  )
+  for (const { app, client } of [await halfClosed('application/x-ndjson'), await halfClosed('text/event-stream', true)]) {
+    await new Promise(resolve => setTimeout(resolve, 50))
+    app.end('4\r\nlate\r\n0\r\n\r\n')
+    t.match(await client.end(), 'late', 'another type, and a half-close before the head, get the rest')
+  }
+})
+
 t.test('a half-close that arrives with the request completes a whole body, and aborts a truncated one', async t => {
   const served = await behind(t, (request, response) => request.resume().on('end', () => response.end('done')))
   for (const [body, expected] of [

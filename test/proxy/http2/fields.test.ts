@@ -151,6 +151,11 @@ t.test('what breaks the protocol is malformed', async t => {
   t.equal(trailersOf(headOf([':path', '/'])), undefined)
 })
 
+t.test('bytes above ASCII are allowed in a query, and not in a path', async t => {
+  t.match(read(pseudo.with(7, '/x?q=caf\xc3\xa9')), { path: '/x', target: '/x?q=caf\xc3\xa9' })
+  t.type(read(pseudo.with(7, '/caf\xc3\xa9?q')), 'number')
+})
+
 t.test('a field that must never be put into a table stays so', async t => {
   t.strictSame(
     [...(read([...pseudo, 'x-secret', '1'], ['x-secret']) as RequestFields).sensitive!],

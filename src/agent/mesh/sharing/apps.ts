@@ -1,4 +1,5 @@
 /** The servers' part of sharing, listing and removing the apps of `share --app` (agent/operations/apps/README.md). */
+import { dialAddressMeta } from '../../../mesh/catalog/dial-address.ts'
 import { compareText } from '../../../lib/collections/order.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { shareApp } from '../../../mesh/access/share-app.ts'
@@ -101,7 +102,7 @@ export async function forgetApp(
   const stored = tables.configEntry('service-defaults', service).value
   if (!stored || tables.connectInstances(service).value.length > 0) return
   const { kind, name, protocol, meta, modifyIndex } = stored
-  if (Object.keys(meta ?? {}).some(key => ![hostHeaderMeta, derivedHostMeta, forwardCertsMeta].includes(key))) return
+  if (Object.keys(meta ?? {}).some(key => ![dialAddressMeta, hostHeaderMeta, derivedHostMeta, forwardCertsMeta].includes(key))) return
   if (configEntries.compare(ServiceDefaults.parse({ kind, name, protocol, meta })) !== 'same') return
   await configEntries.delete(kind, name, modifyIndex).catch((error: unknown) => {
     // A route or a local intention still needs the protocol.

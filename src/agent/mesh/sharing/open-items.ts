@@ -48,7 +48,7 @@ export async function openItems(tables: Tables, datacenter: string): Promise<Ope
 }
 
 function openShare(row: ShareRow): OpenShare {
-  const { Paths: paths, Methods: methods = [] } = row
+  const { Paths: paths, Methods: methods = [], Except: except } = row
   const limits = {
     requestsPerSecond: row.RequestsPerSecond,
     requestsMaxBurst: row.RequestsMaxBurst,
@@ -57,7 +57,7 @@ function openShare(row: ShareRow): OpenShare {
   return {
     isOpen: row.State === 'active' && row.Exported,
     isDenied: row.State === 'denied',
-    terms: paths && { paths, methods, limits },
+    terms: paths && { paths, methods, ...(except && { except }), limits },
     expiresAt: row.ExpiresAt || undefined,
     members: row.Members ?? [],
   }

@@ -1,4 +1,5 @@
 /** Describes a change of shares as the statements that it removes from and adds to config entries. */
+import { dialAddressMeta } from '../../../mesh/catalog/dial-address.ts'
 import { callerText } from '../../../mesh/access/access-text.ts'
 import type { EntryOf } from '../../../mesh/config/config-entry.ts'
 import { type Difference, type Statement, differences } from '../../../mesh/sharing/differences.ts'
@@ -73,6 +74,7 @@ function settingsOf(entry: EntryOf<'service-defaults' | 'service-resolver'>): st
     return [
       `protocol ${entry.protocol || 'tcp'}`,
       ...(hostHeaderOf(entry) === undefined ? [] : [`Host header ${hostHeaderOf(entry) || 'as the caller sends it'}, for all callers`]),
+      ...(entry.meta?.[dialAddressMeta] ? [`dialled at ${entry.meta[dialAddressMeta]}, if it listens on all addresses`] : []),
       ...(omitsCerts(entry) ? ['x-forwarded-client-cert without certificates'] : []),
     ]
   const { redirect, subsets = {} } = entry

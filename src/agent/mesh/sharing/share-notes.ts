@@ -1,4 +1,5 @@
 /** The warnings for a share. The share command and the Kubernetes Share resource both use them. */
+import { splitExceptions } from '../../../mesh/sharing/excepted-paths.ts'
 import { amqpNotes } from './local-partners.ts'
 import { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Shared } from './share-request.ts'
@@ -30,7 +31,12 @@ export function shareNotes(
       ...overrides.slice(0, maxOverrides),
       ...(overrides.length > maxOverrides ? [`and ${overrides.length - maxOverrides} more such overrides`] : []),
     )
-    for (const caller of callers) notes.push(...wildcardNotes(service, caller, view), ...routeNotes(view.access.of(caller, service), view))
+    for (const caller of callers)
+      notes.push(
+        ...wildcardNotes(service, caller, view),
+        ...exceptionNotes(service, caller, view),
+        ...routeNotes(view.access.of(caller, service), view),
+      )
     // The catalog does not have the address of an app yet, so `share --app` adds these notes itself.
     if (!protocol) notes.push(...amqpNotes(tables.connectInstances(service).value))
   }
@@ -77,6 +83,18 @@ function* wildcardNotes(service: string, caller: PeerCaller, { access }: Sharing
     yield `${callerText(caller)} may send all requests to ${service}: the paths and methods of *@${caller.peer} do not apply to its own share`
   if ((wildcard?.expiresAt && !own?.expiresAt) || (quotaText(wildcard?.limits) && !quotaText(own?.limits)))
     yield `the limits and expiry of *@${caller.peer} at ${service} do not apply to callers with a share of their own`
+}
+
+/** Warns of the callers whose own shares lack a path that the service's wildcard share excepts. */
+function* exceptionNotes(service: string, { name, peer }: PeerCaller, { access: { direct } }: SharingView): Generator<AdviceText> {
+  const exceptOf = (caller: string) => splitExceptions(direct.of({ name: caller, peer }, service).source?.permissions).except
+  const ofWildcard = exceptOf('*')
+  for (const caller of ofWildcard.length === 0 ? [] : name === '*' ? direct.callersOf([service], { peer }) : [{ name, peer }]) {
+    const lacking = ofWildcard.filter(each => !exceptOf(caller.name).includes(each))
+    if (lacking.length === 0 || direct.of(caller, service).requests === 'none') continue
+    const command = isthmus`share ${service} --with ${callerText(caller)} ${lacking.flatMap(each => ['--except', each])}`
+    yield advised`the exceptions of *@${peer} do not apply to the own share of ${callerText(caller)}; to add them: ${command}`
+  }
 }
 
 /** Warns where a share with all of a peer's callers takes precedence over an intention for all services, whichever of them is new. */

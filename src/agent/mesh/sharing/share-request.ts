@@ -2,12 +2,13 @@
  * Validates a request to share a service (export it to a peer and allow the peer's callers). The share command and
  * the Kubernetes Share resource both use these functions.
  */
+import { exceptedPaths } from '../../../mesh/sharing/excepted-paths.ts'
 import type { Caller } from '../../../mesh/authorization/effective-access.ts'
 import { otherPartition } from '../../../mesh/names/partition-name.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import type { PeerCaller, ShareTerms } from '../../../mesh/sharing/shares.ts'
 import { parseServiceName } from '../../../mesh/explain/why-report.ts'
-import { defaultHost, isHostHeader } from '../../../mesh/match/host-rewrite.ts'
+import { defaultHost, isHostChoice } from '../../../mesh/match/host-rewrite.ts'
 import { isHttpLike } from '../../../mesh/config/protocol.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { guestHostProblem } from '../../../mesh/names/guest-names.ts'
@@ -28,7 +29,8 @@ export interface Shared {
 
 /** Throws if the request is invalid by itself. */
 export function readShareRequest(request: ShareTerms & { services: string[]; callers: string[]; ttlMs?: number | undefined }): Shared {
-  const { ttlMs, paths = [], hostHeader } = request
+  const { ttlMs, except = [], hostHeader } = request
+  const paths = [...(request.paths ?? []), ...except]
   const [services, callers, members] = [distinct(request.services), request.callers.map(callerOf), [...new Set(request.members)]]
   if (services.length === 0 || callers.length === 0) throw badRequest('name at least one service, and one caller such as web@east')
   if (ttlMs !== undefined && ttlMs < 1000) throw badRequest('a share lasts for at least 1s')
@@ -37,12 +39,14 @@ export function readShareRequest(request: ShareTerms & { services: string[]; cal
   if (unusual !== undefined)
     throw badRequest(`the path ${JSON.stringify(unusual)} must begin with / and have no * or query: /v1 includes all below it`)
   const joined = paths.find(path => /,\s*\//.test(path))
-  if (joined !== undefined) throw badRequest(`${JSON.stringify(joined)} would be one path: repeat --path for each`)
+  if (joined !== undefined)
+    throw badRequest(`${JSON.stringify(joined)} would be one path: repeat ${except.includes(joined) ? '--except' : '--path'} for each`)
+  if (exceptedPaths(except).includes('')) throw badRequest('--except / would leave nothing; to end a share, use "isthmus unshare"')
   if (members.length > 0 && (services.length > 1 || services[0] === '*'))
     throw badRequest('members belong to one service: share it separately')
   if (members.length > maxMembers) throw badRequest(`share at most ${maxMembers} members at a time; a further command adds to them`)
-  if (hostHeader && hostHeader !== defaultHost && !isHostHeader(hostHeader))
-    throw badRequest(`${JSON.stringify(hostHeader)} is not a Host header: write HOST or HOST:PORT, such as localhost:8000`)
+  if (hostHeader && hostHeader !== defaultHost && !isHostChoice(hostHeader))
+    throw badRequest(`${JSON.stringify(hostHeader)} is not a Host header: write HOST or HOST:PORT, such as localhost:8000, or @mesh`)
   if (hostHeader && services.includes('*')) throw badRequest('a Host header belongs to a service: name it')
   if (request.forwardCerts !== undefined && services.includes('*')) throw badRequest('forwarded certificates belong to a service: name it')
   return { services, callers, members }
@@ -52,13 +56,21 @@ const httpRemedy = 'start it with --protocol http (with --app, write http://)'
 
 /** Throws if the terms need HTTP and a service is tcp. `remedy` says how to change its protocol. */
 export function demandHttp(
-  { services, paths = [], methods = [], hostHeader, forwardCerts, protocol }: ShareTerms & Pick<Shared, 'services' | 'protocol'>,
+  {
+    services,
+    paths = [],
+    methods = [],
+    except = [],
+    hostHeader,
+    forwardCerts,
+    protocol,
+  }: ShareTerms & Pick<Shared, 'services' | 'protocol'>,
   tables: Tables,
   remedy = httpRemedy,
 ): void {
   const tcp = services.find(each => isTcp(each, tables, protocol))
   if (tcp === undefined) return
-  if (paths.length + methods.length > 0)
+  if (paths.length + methods.length + except.length > 0)
     throw badRequest(`paths and methods need an HTTP service, and ${tcp} is tcp: ${remedy}, or share it separately`)
   if (hostHeader && hostHeader !== defaultHost) throw badRequest(`a Host header needs an HTTP service, and ${tcp} is tcp: ${remedy}`)
   if (forwardCerts) throw badRequest(`forwarded certificates need an HTTP service, and ${tcp} is tcp: ${remedy}`)

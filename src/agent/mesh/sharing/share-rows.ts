@@ -232,7 +232,7 @@ function groupColumn(item: object): Partial<ShareRow> {
 }
 
 function storedColumns(entry: ServiceIntentions, source: IntentionSource): Partial<ShareRow> {
-  const { paths, methods } = requestTermsOf(source) ?? {}
+  const { paths, methods, except } = requestTermsOf(source) ?? {}
   const item = { type: 'source', source } as const
   const isDenied = hasExpired(source) ? wasDenied(source) : !grantsAccess(source)
   const renewal = expiryOf(source) && !isDenied ? renewalAdvice(entry, source, Date.now()) : undefined
@@ -246,6 +246,7 @@ function storedColumns(entry: ServiceIntentions, source: IntentionSource): Parti
     ...(isStrictDenial(source) ? (source as StoredSource).revocation && { IsRevoked: true } : groupColumn(source)),
     Paths: paths,
     Methods: methods,
+    Except: except?.length ? except : undefined,
     RequestsPerSecond: source.limits?.requestsPerSecond,
     RequestsMaxBurst: source.limits?.requestsMaxBurst,
     MaxConcurrentRequests: source.limits?.maxConcurrentRequests,

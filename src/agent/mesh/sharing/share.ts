@@ -13,9 +13,11 @@ import {
   type PeerCaller,
   type ShareEntries,
   type ShareEntry,
+  type ShareTerms,
   deniedIfExpired,
   grantsAccess,
   isCaller,
+  onlyExcepts,
 } from '../../../mesh/sharing/shares.ts'
 import type { ShareRequest } from '../../../wire/sharing/shares.ts'
 import type { ConfigEntries } from '../../state/catalog/entries/config-entries.ts'
@@ -36,6 +38,7 @@ import { type Shared, demandHttp, demandReachableByGuests, readShareRequest } fr
 export interface Share extends Omit<ShareRequest, 'resume'> {
   /** The request then names one service, whose app gets this address in the same transaction. */
   hosted?: { node: string; app: App } | undefined
+  redialled?: ShareTerms['redialled']
   /** Further writes for the same transaction. Not for `hosted`. */
   alongside?: Alongside
 }
@@ -73,7 +76,7 @@ export async function shareServices(
     if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(entries.intentions(service), caller))))
       throw new MeshError('bad-request', advised`the share has ended, so nothing was changed; "${isthmus`share`}" lists the active ones`)
     notes = inheritanceNotes(shared, terms, entries)
-    const lifts = namedCalls(shared, entries)
+    const lifts = onlyExcepts(terms) ? [] : namedCalls(shared, entries)
     refuseRevokedForFile(
       lifts.filter(each => services.some(name => nameKey(name) === each.service) || members.includes(each.service)),
       entries.revocations,

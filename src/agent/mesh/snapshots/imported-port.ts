@@ -4,7 +4,7 @@ import { importedHosts, importedOrigins } from '../../../mesh/authorization/impo
 import { podMeta } from '../../../mesh/catalog/kubernetes.ts'
 import { allowedOrigins, isLoopbackPort } from '../../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../../mesh/catalog/service.ts'
-import { holdPortKey } from '../../../mesh/catalog/single-host.ts'
+import { holdPortKey, isManaged } from '../../../mesh/catalog/single-host.ts'
 import { hostsOfService } from '../../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { protocolIn } from '../../../mesh/sharing/terms.ts'
@@ -17,18 +17,23 @@ export function webAccessOf(
   { upstream, proxy, isHostWide }: Pick<Dialled, 'upstream' | 'proxy' | 'isHostWide'>,
   builder: SnapshotBuilder,
   { tables }: SnapshotContext,
-): Pick<UpstreamResource, 'webAccess' | 'portAccess' | 'nameAccess'> {
+): Pick<UpstreamResource, 'webAccess' | 'portAccess' | 'nameAccess' | 'refusesLocalCookies'> {
   const own = allowedOrigins(upstream)
   // No browser runs in a pod, and a gateway serves browsers on purpose.
   const isGuarded = proxy.kind === 'connect-proxy' && !proxy.meta?.[podMeta.uid] && isLoopbackPort(upstream)
-  if (own === undefined && !isHostWide && !isGuarded) return {}
+  const isImportedPort = isManaged(proxy) && Boolean(upstream.localBindPort)
+  if (own === undefined && !isHostWide && !isGuarded && !isImportedPort) return {}
   const { destinationName, destinationPeer: peer = '' } = upstream
   const service = nameKey(destinationName)
   const entries = storedImportsOf(peer, tables, builder)
   const origins = [...new Set([...(own ?? []), ...importedOrigins(entries, service, peer)])]
   const hosts = hostsOfService(importedHosts(entries), { service, peer: nameKey(peer) })
   const access = { origins, hosts }
-  return { ...(own ? { webAccess: access } : isGuarded && { portAccess: access }), ...(isHostWide && { nameAccess: access }) }
+  return {
+    ...(own ? { webAccess: access } : isGuarded && { portAccess: access }),
+    ...(isHostWide && { nameAccess: access }),
+    ...(isImportedPort && origins.length === 0 && { refusesLocalCookies: true }),
+  }
 }
 
 /**

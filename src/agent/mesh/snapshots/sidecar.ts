@@ -2,12 +2,13 @@
  * Builds the snapshot of a sidecar: its identity, who may call it and with which permissions, and its upstreams. The snapshot contains only
  * what this service needs, so that a proxy cannot learn about others.
  */
+import { avoidsHostAddress } from '../../state/catalog/entries/dial-address.ts'
 import { isIP } from 'node:net'
 import { exposedAddress, exposedPaths } from '../../../mesh/catalog/exposed-check.ts'
 import { permittedPaths } from '../../../mesh/acl/defaults-permissions.ts'
 import { aggregateStatus } from '../../../mesh/catalog/check.ts'
 import { clientOnlyId } from '../../../mesh/catalog/client-only.ts'
-import { appHostOf, registeredUrl, appTlsOf } from '../../../mesh/catalog/managed-service.ts'
+import { appHostOf, type HostSettings, registeredUrl, appTlsOf } from '../../../mesh/catalog/managed-service.ts'
 import { Node } from '../../../mesh/catalog/node.ts'
 import { isManaged, isHostOfUp } from '../../../mesh/catalog/single-host.ts'
 import { metricsSettings } from '../../../mesh/config/metrics-settings.ts'
@@ -38,7 +39,7 @@ import { recordingOf } from './recording.ts'
 import { callingPartitions } from '../../state/catalog/partition-exports.ts'
 import { clusterOf, placeOf } from './place.ts'
 import { omitsCerts } from '../../../mesh/config/forwarded-certs.ts'
-import { hostHeaderOf } from '../../../mesh/match/host-rewrite.ts'
+import { hostHeaderOf, meshHost } from '../../../mesh/match/host-rewrite.ts'
 import { isSourceAddress, sidecarSourceAddress, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { withoutHostSource } from '../../../mesh/snapshot/without-host-source.ts'
 import { failsOver } from '../../state/catalog/entries/chains.ts'
@@ -101,8 +102,8 @@ export function addClientOnly(instance: CheckServiceNode, builder: SnapshotBuild
   addUpstreams(instance, builder, context)
 }
 
-function hostOf(sidecar: NodeService, chosen: string | undefined): Pick<Self, 'hostHeader' | 'appHost' | 'isOnlyHost'> {
-  if (isManaged(sidecar) || registeredUrl(sidecar.proxy)) return appHostOf(sidecar.proxy, chosen)
+function hostOf(sidecar: NodeService, chosen: string | undefined): HostSettings {
+  if (isManaged(sidecar) || registeredUrl(sidecar.proxy) || chosen === meshHost) return appHostOf(sidecar.proxy, chosen)
   return chosen ? { hostHeader: chosen } : {}
 }
 
@@ -149,6 +150,8 @@ function sidecarSelf(
     lanNamesOnWan: false,
     app: appOf(instance.service, serviceSourceAddress),
     ...(isSourceAddress(serviceSourceAddress) && { serviceSourceAddress }),
+    // The exports need no watch here: a service's earlier export ends only when its `inboundPeers` change.
+    ...(avoidsHostAddress(service, context.unfiltered ?? tables) && { avoidsHostAddress: true }),
     ...(isManaged(instance.service) && { isManaged: true }),
     ...hostOf(instance.service, hostHeaderOf(defaults)),
     ...(omitsCerts(defaults) && { omitsCerts: true }),

@@ -3,6 +3,7 @@
  * stays if another writer owns it, or if its deletion would open access or change how a running service is called. A route is different:
  * deleting a broken one always lets more calls pass, so it stays only if calls would escape a restriction.
  */
+import { dialAddressMeta } from '../../../mesh/catalog/dial-address.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
 import { chainKinds } from '../../../mesh/routing/routed-names.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
@@ -208,6 +209,7 @@ function settingsOf(service: string, tables: EntryTables): Record<string, unknow
   return {
     protocol: [protocolOf(own, global), chainProtocol(own, global)],
     'source address': own?.meta?.[sourceAddressMeta],
+    'dialled address': own?.meta?.[dialAddressMeta],
     'Host header': hostHeaderOf(own),
   }
 }

@@ -1,4 +1,6 @@
 /** The operations `share` and `unshare`. Each stores its change, and returns its differences, its warnings and its access report. */
+import { reviewAppRoutes } from './app-routes.ts'
+import { keepsEarlierAddress } from '../../state/catalog/entries/dial-address.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { asWritten } from '../../../mesh/sharing/group-expansion.ts'
 import { chainKinds } from '../../../mesh/routing/routed-names.ts'
@@ -7,7 +9,7 @@ import { enforcedEntries } from '../../../mesh/authorization/enforced-entries.ts
 import { discardedTermsNotes, staysClosedNotes } from '../../../mesh/access/revocation-text.ts'
 import { shareCall } from '../../../mesh/access/revoked-shares.ts'
 import { WrittenAccess } from '../../../mesh/access/written-access.ts'
-import type { PeerCaller } from '../../../mesh/sharing/shares.ts'
+import { onlyExcepts, type PeerCaller } from '../../../mesh/sharing/shares.ts'
 import { openInPeers, stillRouted } from '../../mesh/sharing/unshare-local.ts'
 import { storedEntriesOf, writeOf } from '../../state/catalog/entries/changed-tables.ts'
 import { observedServices } from '../../state/catalog/observed-services.ts'
@@ -23,7 +25,7 @@ import { withChangedPeers } from '../../../mesh/config/changed-peers.ts'
 import { resumeAdvice, suspensionText, type Suspension } from '../../../mesh/sharing/suspension.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import type { ShareRequest, ShareResult, UnshareRequest } from '../../../wire/sharing/shares.ts'
-import { refineActor } from '../../lib/actor.ts'
+import { currentActor, refineActor } from '../../lib/actor.ts'
 import type { ShareChange } from '../../state/catalog/entries/item-writer.ts'
 import { appRows } from '../../mesh/sharing/apps.ts'
 import { reportAccess } from './report.ts'
@@ -50,7 +52,19 @@ export async function share(call: AccessRequest, request: Share): Promise<{ resu
   // Only an app of `share --app` needs a stored choice to get its caller's Host.
   const hasApp = () => hosted || request.services.some(each => managedSidecars(each, call.unfiltered).length > 0)
   const hostHeader = request.hostHeader === '' && !hasApp() ? defaultHost : request.hostHeader
-  const shared = await shareServices({ ...request, hostHeader }, sharingParts(call), permitOf(call))
+  // Applying a file changes nothing that the file does not state.
+  const isRedialled = (name: string) =>
+    name !== '*' &&
+    !currentActor()?.claimedFile &&
+    keepsEarlierAddress(name, call.unfiltered) &&
+    viewerOf(call).allows('service', 'write', name)
+  // `share --app` tries its app itself.
+  const routeNotes = hosted ? [] : await reviewAppRoutes(call, request.services)
+  const shared = await shareServices(
+    { ...request, hostHeader, redialled: request.services.filter(isRedialled) },
+    sharingParts(call),
+    permitOf(call),
+  )
   const { services, callers, changes } = shared
   const result: ShareResult = {
     ...diffed(shared.differences),
@@ -61,12 +75,12 @@ export async function share(call: AccessRequest, request: Share): Promise<{ resu
   // After a dry run, the warnings must be about the entries as they would be.
   const { unfiltered: tables, partition } = call
   const named = services.flatMap(service => callers.map(each => shareCall(service, each)))
-  const revocations = tables.revocations().value.lifting(dryRun ? named : [])
+  const revocations = tables.revocations().value.lifting(dryRun && !onlyExcepts({ ...request, expiresAt: shared.expiresAt }) ? named : [])
   const written = withChanges(storedEntriesOf(tables, call.agent.config.datacenter), dryRun ? changes.map(each => writeOf(each.after)) : [])
   const view = sharingView(await sourceWithProxies(call, services), dryRun ? enforcedEntries(written, revocations) : undefined)
   const closed = new WrittenAccess(written).revokedWithin(revocations, named)
   addWarnings(result, ...staysClosedNotes(closed, revocations, partition), ...shared.notes, ...shareNotes(shared, view, call.agent.tables))
-  result.Warnings.push(...(await forgedPartnerNotes(call, services)))
+  result.Warnings.push(...routeNotes, ...(await forgedPartnerNotes(call, services)))
   for (const suspension of call.unfiltered.suspensions().value)
     if (callers.some(each => each.peer === suspension.peer))
       addWarnings(

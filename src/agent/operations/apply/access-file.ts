@@ -1,4 +1,5 @@
 /** Parses and validates one file of `isthmus apply`. Its keys are named as the flags of `share` and `import` are. */
+import { exceptedPaths } from '../../../mesh/sharing/excepted-paths.ts'
 import { existsSync, realpathSync, statSync } from 'node:fs'
 import { METHODS } from 'node:http'
 import { isIP } from 'node:net'
@@ -17,7 +18,7 @@ import { hostSource } from '../../../mesh/catalog/source-address.ts'
 import { importProblem } from '../../../mesh/config/imported-services.ts'
 import { readRate } from '../../../mesh/config/rate.ts'
 import { formPostAt, validOrigin } from '../../../mesh/match/allowed-origin.ts'
-import { isHostHeader } from '../../../mesh/match/host-rewrite.ts'
+import { isHostChoice } from '../../../mesh/match/host-rewrite.ts'
 import { hostKey } from '../../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import type { ListedFile, ListedImport, ListedShare } from '../../../wire/sharing/apply.ts'
@@ -78,6 +79,7 @@ const shareItem = parsedBy(
   mapping({
     with: words,
     path: paths.exactOptional(),
+    except: paths.exactOptional(),
     method: words.exactOptional(),
     for: text.refine(isLifetime, lifetimeAdvice).exactOptional(),
     rate: text.refine(readRate, 'write a rate such as 100/s, 600/m or 1000/h').exactOptional(),
@@ -90,7 +92,14 @@ const shareItem = parsedBy(
     if (item.burst && !item.rate) throw new UserError('burst needs a rate')
     const given = named.map(each => (each.includes('@') ? each : `${hostService}@${each}`))
     const ttlMs = item.for === undefined ? undefined : readDuration(item.for)
-    const { callers, members } = readShareRequest({ services: [''], callers: given, paths: item.path, members: item.members, ttlMs })
+    const { callers, members } = readShareRequest({
+      services: [''],
+      callers: given,
+      paths: item.path,
+      except: item.except,
+      members: item.members,
+      ttlMs,
+    })
     const methods = item.method?.map(each => each.toUpperCase()) ?? []
     const unknown = methods.find(each => !METHODS.includes(each))
     if (unknown) throw new UserError(`${JSON.stringify(unknown)} is not an HTTP method; write one such as GET`)
@@ -99,7 +108,11 @@ const shareItem = parsedBy(
     // `/v1` includes `/v1/`, and the agent cannot list the paths of a share that has both.
     const distinctPaths = item.path?.filter((path, _, all) => !all.some(each => `${each}/` === path)) ?? []
     const ttl = item.for && apiDuration(item.for)
-    const share = { flags: asFlags(item), terms: { paths: distinctPaths, methods, limits }, ttl, members }
+    // Beside exceptions, the path `/` is stored like no path.
+    const requests = item.except
+      ? { paths: distinctPaths.includes('/') ? [] : distinctPaths, except: exceptedPaths(item.except) }
+      : { paths: distinctPaths }
+    const share = { flags: asFlags(item), terms: { ...requests, methods, limits }, ttl, members }
     return callers.map(({ name, peer }) => ({ ...share, caller: `${name}@${nameKey(peer)}` }))
   },
 )
@@ -132,7 +145,10 @@ const appItem = parsedBy(
     'app-ca': parsedBy(text, caFileNamed).optional(),
     'app-server-name': parsedBy(text, parseServerName).optional(),
     'host-header': textOrEmpty
-      .refine(value => value === '' || isHostHeader(value), `write HOST or HOST:PORT, or "" for the caller's`)
+      .refine(
+        value => value === '' || isHostChoice(value),
+        `write HOST or HOST:PORT, "@mesh" for the service's own names, or "" for the caller's`,
+      )
       .optional(),
     'source-address': text.refine(value => value === hostSource || isIP(value) === 4, 'write host, or an IPv4 address').optional(),
     'forward-certs': yesOrNo.optional(),
@@ -142,8 +158,11 @@ const appItem = parsedBy(
     const { 'app-server-name': ServerName, 'host-header': HostHeader, 'source-address': SourceAddress } = others
     const shares = demandDistinct(groups.flat(), each => each.caller)
     if (app) demandAppName(name)
-    if (app?.protocol === 'tcp' && (HostHeader || shares.some(({ terms }) => terms.paths.length + terms.methods.length > 0)))
-      throw new UserError(`path, method and host-header need an HTTP app, and ${name} is tcp`)
+    if (
+      app?.protocol === 'tcp' &&
+      (HostHeader || shares.some(({ terms }) => terms.except || terms.paths.length + terms.methods.length > 0))
+    )
+      throw new UserError(`path, except, method and host-header need an HTTP app, and ${name} is tcp`)
     if ((ca || ServerName) && app?.scheme !== 'https')
       throw new UserError(`${ca ? 'app-ca' : 'app-server-name'} needs an app at an https:// address`)
     if (SourceAddress && !app) throw new UserError('source-address needs the key app')

@@ -204,7 +204,7 @@ function requestOf(step: Step, isDryRun: boolean, nowMs: number): Request {
 }
 
 function shareFields({ item, isOpen, expiry, members }: ShareAction, nowMs: number) {
-  const { paths, methods, limits } = item.terms
+  const { paths, methods, except = [], limits } = item.terms
   const Limits = {
     RequestsPerSecond: limits.requestsPerSecond ?? 0,
     RequestsMaxBurst: limits.requestsMaxBurst ?? 0,
@@ -212,7 +212,7 @@ function shareFields({ item, isOpen, expiry, members }: ShareAction, nowMs: numb
   }
   const TTL = typeof expiry === 'string' ? item.ttl : `${Math.max(1000, Date.parse(expiry.at) - nowMs)}ms`
   const mode = expiry === 'as stored' ? { ReplaceRequests: true } : { Replace: true, TTL }
-  return { Paths: paths, Methods: methods, Limits, Members: members, MustBeActive: isOpen, ...mode }
+  return { Paths: paths, Methods: methods, Except: except, Limits, Members: members, MustBeActive: isOpen, ...mode }
 }
 
 function shareRequest(action: ShareAction, app: ShareAction['app'], nowMs: number): Request {

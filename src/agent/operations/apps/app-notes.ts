@@ -1,4 +1,5 @@
 /** Describes a shared app to the operator: its lines in a diff, and the warnings about its address. */
+import { meshHost } from '../../../mesh/match/host-rewrite.ts'
 import { hash, X509Certificate } from 'node:crypto'
 import { coversAddress } from '../../../lib/dial/listeners.ts'
 import { isLoopbackHost } from '../../../lib/net/address.ts'
@@ -32,7 +33,7 @@ function shownCertificates(pems: string): string {
 /** `local` lists the app's addresses on this host, and `host` is the result of `hostHeaderOf`. */
 export function* appNotes(app: App, local: readonly string[], host: string | undefined, managed: ManagedServices): Generator<string> {
   const { scheme, port, site } = parseAppUrl(app.url)
-  if (site && host && host !== site) yield `the app gets the Host ${host} from --host-header, and not ${site}`
+  if (site && host && host !== site && host !== meshHost) yield `the app gets the Host ${host} from --host-header, and not ${site}`
   for (const each of managed.proxyOf(hostService)?.upstreams ?? [])
     if (each.localBindPort === port && addressesOf(each).some(bound => local.some(address => coversAddress(bound, address))))
       yield `${portLine(each)}, so this share lets the partner call that service in your name`

@@ -1,4 +1,5 @@
 /** Reports settings that some connected proxies cannot apply, because they are Envoys or have not been upgraded. */
+import { gatewayRoute, routeProblem } from '../../mesh/sharing/app-reach.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { allowedOrigins, registeredUrl } from '../../../mesh/catalog/managed-service.ts'
 import { customLogNote, hasCustomLog } from '../../../mesh/config/envoy-limits.ts'
@@ -105,10 +106,13 @@ function outdatedProxy(proxy: NodeService): Found {
 
 function* localPartners(proxies: readonly ServingProxy[], scene: TrafficScene, by: Authorizer): Generator<Found> {
   const reported = new Set<string>()
-  for (const { proxy, capabilities } of proxies)
+  const routes = new Map(scene.heard.flatMap(each => each.reports).map(({ proxy, report }) => [proxy, report.appRoute]))
+  for (const { node, proxy, capabilities } of proxies)
     for (const service of servicesOf(proxy, scene.tables)) {
       const traits = { isLinux: capabilities.has('host-source'), isEnvoy: capabilities.has('envoy') }
-      const problem = !reported.has(service) && localPartnerProblem(service, proxy, scene.tables, traits)
+      const route = traits.isEnvoy ? undefined : (routes.get(proxyKey(node, proxy.id)) ?? gatewayRoute(service, proxy, scene.tables))
+      const problem =
+        !reported.has(service) && (localPartnerProblem(service, proxy, scene.tables, traits) ?? routeProblem(service, route, scene.tables))
       if (!problem || !by.allows('service', 'read', service) || !isOpenToPartners(service, scene)) continue
       reported.add(service)
       yield { kind: 'not-enforced', severity: 'critical', ...problem }
@@ -121,7 +125,7 @@ function unservedApp({ service, proxy }: NodeService): Found | undefined {
   return {
     kind: 'not-enforced',
     severity: 'critical',
-    text: `An instance of ${service} is an Envoy, so ${isGuarded ? 'foreign web pages can use its ports' : 'it cannot reach its https:// app'}.`,
+    text: `An instance of ${service} is an Envoy, so ${isGuarded ? "other partners' web pages can use its ports" : 'it cannot reach its https:// app'}.`,
     advice: 'Run a sidecar of isthmus.',
   }
 }

@@ -126,8 +126,8 @@ export function isSameRecord(current: object | undefined, next: object): boolean
   return current !== undefined && isSameJson(current, next, uncompared)
 }
 
-/** `hasNewTerms` is a mark on intentions of data format 11, which nothing reads. */
-const uncompared = new Set(['createIndex', 'modifyIndex', 'hasNewTerms'])
+/** `hasNewTerms` is a mark on intentions of data format 11, which nothing reads. `earlierExports` is added with each write. */
+const uncompared = new Set(['createIndex', 'modifyIndex', 'hasNewTerms', 'earlierExports'])
 
 function bare(record: object): object {
   if (!('createIndex' in record) && !('modifyIndex' in record)) return record

@@ -22,7 +22,7 @@ export async function openPort(call: AgentCall<ImportFlags>, targets: readonly I
     DryRun: flags.dryRun,
   })
   const { Diff, Changes, Port, URL, Warnings, Access } = result
-  const addresses = [...(URL ? [`For a browser: ${URL}`] : []), Port]
+  const addresses = URL ? [`For a browser: ${URL}`, `For programs: ${Port}`] : [Port]
   // The last line names the new port, so the differences leave it out.
   const others = Changes?.filter(each => each.Kind !== 'port' || each.Action === 'remove' || each.Origin).map(diffLine) ?? Diff
   const lines = flags.dryRun ? [...Diff, 'Dry run: nothing was changed.'] : [...others, ...addresses]

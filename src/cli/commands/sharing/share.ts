@@ -2,6 +2,7 @@
  * `isthmus share` and `isthmus unshare`: create, list and revoke shares. A share is an export plus an intention, which together let a
  * peer's service call a service of this cluster.
  */
+import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
 import { InvalidArgumentError, type Command } from 'commander'
 import { doing, responseOf } from '../../../api-client/errors.ts'
 import { isLifetime, lifetimeAdvice } from '../../../lib/duration.ts'
@@ -37,6 +38,7 @@ interface Flags extends QuotaFlags, AppFlags {
   with?: string[]
   peer?: string[]
   path?: string[]
+  except?: string[]
   method?: string[]
   for?: string
   replace?: boolean
@@ -61,6 +63,7 @@ export function registerShare(program: Command, context: CliContext): void {
     const { flags, args } = call
     const terms = {
       Paths: flags.path,
+      Except: flags.except,
       Methods: flags.method,
       TTL: flags.for,
       Replace: flags.replace,
@@ -96,8 +99,10 @@ export function registerShare(program: Command, context: CliContext): void {
     if (app && !flags.dryRun) await awaitReverseSessions(call, flags.with)
     // When an app moves or its terms change, its partners keep their ports.
     const wasShared = result.ReplacesTerms && !result.Changes?.some(each => each.Kind === 'exported-services' && each.Action === 'add')
-    if (flags.format !== 'json' && !flags.dryRun)
-      await printImportSteps(call, named, { port: flags.app ? suggestedPort(flags.app) : undefined, wasShared })
+    if (flags.format === 'json' || flags.dryRun) return
+    if (flags.app && !wasShared && flags.hostHeader === undefined && parseAppUrl(flags.app).protocol === 'http')
+      say(context, "If the app's pages link to their own host, as Keycloak's and Gradio's do, add --host-header @mesh.")
+    await printImportSteps(call, named, { port: flags.app ? suggestedPort(flags.app) : undefined, wasShared })
   })
     .argument('[service...]', 'services of this cluster')
     .option(
@@ -108,6 +113,7 @@ export function registerShare(program: Command, context: CliContext): void {
     .option('--app-server-name <name>', "verify an https:// app under this name, and send it as SNI; '' restores the host of --app")
     .option(...callers)
     .option('--path <path>', 'allow only this path and those below it; repeatable', collectTexts)
+    .option('--except <path>', 'deny this path and those below it, in addition to the present exceptions; repeatable', collectTexts)
     .option('--method <method>', 'allow only these HTTP methods; comma-separated or repeated', commaSeparated)
     .option(
       '--for <duration>',
@@ -121,7 +127,7 @@ export function registerShare(program: Command, context: CliContext): void {
     )
     .option(
       '--host-header <host>',
-      "send this Host to the app, such as localhost:8000, for all callers of the service; '' sends the caller's, and @default undoes the choice",
+      "send this Host to the app, such as localhost:8000, for all callers of the service; @mesh passes on the service's own names, '' any name, and @default undoes the choice",
     )
     .option('--forward-certs', "put the caller's certificates into x-forwarded-client-cert, for all callers; about 2 kB a request")
     .option('--no-forward-certs', 'leave them out; the default for a new --app')

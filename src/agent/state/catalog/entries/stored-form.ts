@@ -1,4 +1,5 @@
 /** Turns a given config entry into the form in which it is stored. */
+import { withEarlierExports } from '../../../../mesh/sharing/earlier-exports.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { sourcesFrom } from '../../../../mesh/authorization/effective-access.ts'
 import { listsPeers, withChangedPeers } from '../../../../mesh/config/changed-peers.ts'
@@ -58,5 +59,5 @@ export function withStoredMarks(stored: ConfigEntry | undefined, entry: ConfigEn
 }
 
 export function putEntry(key: string, stored: ConfigEntry | undefined, entry: ConfigEntry): Op {
-  return listsPeers(entry) ? putNextVersion(key, stored, entry) : putRecord(key, entry)
+  return listsPeers(entry) ? putNextVersion(key, stored, withEarlierExports(stored, entry)) : putRecord(key, entry)
 }

@@ -1,4 +1,7 @@
 /** /v1/isthmus/apps: shares a running app of this agent's host, or removes it. agent/operations/apps/README.md explains the steps. */
+import { avoidsHostAddress } from '../../../../state/catalog/entries/dial-address.ts'
+import { fallbackProblem } from '../../../../mesh/sharing/app-reach.ts'
+import { hostRouteOf } from '../../../../../lib/dial/host-source.ts'
 import * as z from 'zod'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { type HostPort, hostPort } from '../../../../../lib/net/address.ts'
@@ -8,7 +11,7 @@ import { parseAppUrl } from '../../../../../mesh/catalog/app-url.ts'
 import { App, withChange, appPortOf, appTlsOf } from '../../../../../mesh/catalog/managed-service.ts'
 import { NodeService, ProxyConfig } from '../../../../../mesh/catalog/service.ts'
 import { hostService } from '../../../../../mesh/catalog/single-host.ts'
-import { sourceAddressMeta } from '../../../../../mesh/catalog/source-address.ts'
+import { hostSource, sourceAddressMeta } from '../../../../../mesh/catalog/source-address.ts'
 import { isHttpLike, isHttp2 } from '../../../../../mesh/config/protocol.ts'
 import { hostHeaderOf } from '../../../../../mesh/match/host-rewrite.ts'
 import { diffed, differences, joinedDiffs } from '../../../../../mesh/sharing/differences.ts'
@@ -67,7 +70,11 @@ const shareStep = clusterStep(
         result.Warnings.push("calls can fail until the callers' sidecars have received the new protocol")
       result.ReplacesTerms = true
     }
-    return { result, target: appOf(sidecar, defaults.meta?.[sourceAddressMeta]), host: hostHeaderOf(defaults) }
+    const target = {
+      ...appOf(sidecar, defaults.meta?.[sourceAddressMeta]),
+      avoidsHostAddress: avoidsHostAddress(service, tables, defaults),
+    }
+    return { result, target, host: hostHeaderOf(defaults) }
   },
 )
 
@@ -88,7 +95,12 @@ async function put(call: LocalCall) {
       if (!request.mayBeDown || !(error instanceof MeshError) || error.reason !== 'tcp') throw error
       return [`nothing listens at ${url.url} yet, so calls to ${name} fail until the app has started`]
     })
-    const notes = [...warnings, ...appNotes(app, local, planned.host, managed)]
+    const isFallback = planned.target.sourceAddress === hostSource && (await hostRouteOf(planned.target)) === 'host-address-as-fallback'
+    const notes = [
+      ...warnings,
+      ...(isFallback ? [Object.values(fallbackProblem(name)).join(' ')] : []),
+      ...appNotes(app, local, planned.host, managed),
+    ]
     const { result } = request.dryRun ? planned : await managed.commitApp(name, call.token, call.signal, () => store(false))
     if (!request.dryRun && !request.mayBeDown) await managed.demandHealthy(name, call.signal)
     return json({ ...result, Warnings: [...result.Warnings, ...notes] } satisfies ShareResult)

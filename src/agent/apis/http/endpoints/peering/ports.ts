@@ -46,7 +46,8 @@ const importStep = clusterStep(
     caller.demand('service', 'write', hostService)
     demandManagedName(hostService, tables)
     if (!dryRun) await demandConnectedSidecar(call, hostService)
-    if (allowedOrigins(port)?.includes('*') === false) await refuseEnvoy(call, hostService, 'would let any web page use the port')
+    if (allowedOrigins(port)?.includes('*') === false)
+      await refuseEnvoy(call, hostService, "would let other partners' web pages use the port")
     if (isHeld && !dryRun) await demandBound(call, port)
     const review = (changes: Difference[]) => {
       if (changes.length > 0) caller.demand('mesh', 'write')

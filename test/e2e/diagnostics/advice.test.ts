@@ -94,7 +94,7 @@ const cases: Record<string, Case> = {
     report: /intention for web@east at api stays/,
     before: /(web|job|billing)>api/,
     after: /(web|job|billing)>api/,
-    gone: ['share api', /web@east/],
+    gone: ['share api', /^api +web@east/m],
   },
   'an audited denial': {
     steps: [
@@ -284,7 +284,7 @@ const cases: Record<string, Case> = {
     report: /intentions for east stay/,
     before: ofEast,
     after: ofEast,
-    gone: ['share', /east/],
+    gone: ['share', /@east +all/],
     undo: peerAgain,
   },
   'access-orphaned': {

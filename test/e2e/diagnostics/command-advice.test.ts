@@ -127,7 +127,7 @@ function casesAt(at: Site, other: Site): Record<string, Case> {
     },
     'config write, for a revoked call': {
       steps: [`unshare api --with ${peer}`, write],
-      advice: /api for web@\S+ was revoked.* first run/,
+      advice: /api for web@\S+ was revoked.* to lift that/,
       later: [write],
       before: /in (host read|web)/,
       after: /in host read/,

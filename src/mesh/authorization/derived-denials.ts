@@ -84,7 +84,8 @@ function derivedSources(origin: string, { entry, wildcard, derivedWildcard, isRo
       // A route can lead the caller to a service that is still open, and the default policy can admit a local caller.
       const mayPassUnnamed = origin === '' || isRouted || (service === '*' && revocation.except !== undefined)
       const isAdmitted = present ? admits(present, own.includes(present) ? entry : wildcard) : mayPassUnnamed
-      const isSkippedByRoute = isRouted && present !== undefined && wide.includes(present)
+      // Only the service's own sources and the derived denials follow a call to another service (called-name.ts).
+      const isSkippedByRoute = isRouted && present !== undefined && !own.includes(present) && !present.revocation
       if (isAdmitted || isSkippedByRoute || (service === '*' && mayPassUnnamed && !present?.revocation))
         derived.push({ ...strictDenial(caller), ...caller, revocation })
       continue

@@ -243,6 +243,18 @@ t.test('a route to a shared service does not reopen a revoked name', async t => 
   )
 })
 
+t.test('a routed name stays revoked for a caller that is excepted from a revocation for all services', async t => {
+  const { write, intentions, unshare, open } = await scene(t)
+  await write({ Kind: 'sameness-group', Name: 'all', Members: [{ Peer: 'east' }] })
+  await unshare({ Peers: ['east'] })
+  await unshare({ Services: ['*'], Callers: ['web@east'], Lift: true })
+  await write({ Kind: 'service-resolver', Name: 'api', Redirect: { Service: 'db' } })
+  await intentions('db', allow('web'))
+  t.same(open('api', 'web'), ['web'], 'the route admits it')
+  await unshare(web)
+  t.same([open('api', 'web'), open('db', 'web')], [[], ['web']])
+})
+
 t.test('an offboarded peer gains no access when it is added to its sameness group again', async t => {
   const { send, write, intentions, open } = await scene(t)
   const group = { Kind: 'sameness-group', Name: 'regions', Members: [{ Peer: 'east' }, { Peer: 'west' }] }

@@ -7,7 +7,7 @@ import { MeshError } from '../../../../lib/errors.ts'
 import { advised } from '../../../../lib/text/advice.ts'
 import { type Change, entriesIn, withChanges } from '../../../../mesh/access/entry-changes.ts'
 import { type HistoryEvent, historyId } from '../../../../mesh/apply/history.ts'
-import { originOfKey } from '../../../../mesh/authorization/effective-access.ts'
+import { originKey, originOfKey } from '../../../../mesh/authorization/effective-access.ts'
 import { withDenied } from '../../../../mesh/access/unshare.ts'
 import { ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { olderRevocations } from '../../../../mesh/access/older-revocations.ts'
@@ -37,7 +37,7 @@ export class OlderServers {
   }
 
   refuseReopening(changes: readonly Change[], revocations = this.revocations): void {
-    const [call] = this.#reopened(changes, revocations)
+    const [call] = [...this.#forgotten(changes, revocations), ...this.#reopened(changes, revocations)]
     if (!call) return
     throw new MeshError(
       'conflict',
@@ -84,10 +84,23 @@ export class OlderServers {
         .flatMap(each => commonCalls(call, each) ?? [])
         .map(each => ({ ...each, kind: call.kind })),
     )
+    const excepted = this.revocations.all.flatMap(({ kind, except = [] }) => except.map(each => ({ ...each, kind })))
     return {
       changes: [...all.values()],
-      events: [...marks(open, false), ...marks([...added, ...overlapped.filter(each => next.closing(each))], true)],
+      events: [...marks(open, false), ...marks([...added, ...[...overlapped, ...excepted].filter(each => next.closing(each))], true)],
     }
+  }
+
+  /** A caller of this cluster has no mark, so its denial is the only record of its revocation, even while no other rule admits it. */
+  #forgotten(changes: readonly Change[], revocations: Revocations): Call[] {
+    const { get } = withChanges(this.#entries, changes)
+    const isStored = ({ service, peer, caller }: Call) =>
+      asWritten(get('service-intentions', service))?.sources.some(
+        (each: StoredSource) => each.isRevoked && each.name === caller && originKey(each) === peer,
+      )
+    return this.revocations.all.filter(
+      each => each.isOverriding && !originOfKey(each.peer).peer && revocations.closing(each) && !isStored(each),
+    )
   }
 
   #reopened(changes: readonly Change[], revocations: Revocations): Iterable<Call> {

@@ -74,6 +74,15 @@ t.test('a Share stores the same entries as the command, and takes them away', as
   t.equal(hostHeaderOf(other.parts.tables.configEntry('service-defaults', 'api').value), undefined)
 })
 
+t.test("a Share with only an exception does not replace a wildcard's paths", async t => {
+  const { apply, cli, status } = await startSharingScene(t)
+  await apply('isthmus', 'peerpolicies/west', { shareFrom: ['*'] })
+  await apply('shop', 'servicedefaults/api', { protocol: 'http' })
+  await cli('share api --with *@west --path /v1')
+  await apply('shop', 'shares/api', { with: ['web@west'], except: ['/v1/admin'] })
+  t.match(await status('shop', 'shares/api'), /^False .*would allow requests that the one with \*@west refuses/)
+})
+
 t.test('a Host header outlasts a re-created ServiceDefaults', async t => {
   const { parts, apply, remove } = await startSharingScene(t)
   const defaults = () => parts.tables.configEntry('service-defaults', 'api').value

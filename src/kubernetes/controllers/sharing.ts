@@ -25,7 +25,7 @@ import { policyRefusal } from './peer-rules.ts'
 import type { Scope } from './work-queue.ts'
 import { shareNotes } from '../../agent/mesh/sharing/share-notes.ts'
 import { demandHttp, demandReachableByGuests } from '../../agent/mesh/sharing/share-request.ts'
-import { share } from '../../mesh/access/share.ts'
+import { refuseWideningException, share } from '../../mesh/access/share.ts'
 import { sharingView } from '../../agent/mesh/sharing/sharing-view.ts'
 
 export function applySharing(scope: Scope, parts: EntryParts, kind: ResourceKind, resource: CustomResource): Promise<string[]> {
@@ -78,6 +78,7 @@ function planShare(scope: Scope, planning: Planning, service: string, caller: Pe
   const period = forMs === undefined ? undefined : tables.sharePeriod(caller.peer, service, caller.name)
   if (period?.forMs !== forMs) throw new MeshError('conflict', 'the share was resumed or allowed at the same time; retrying')
   const expiresAt = period?.expiresAt ?? terms.expiresAt
+  refuseWideningException(view, service, caller, terms)
   const entries = share(withoutShares(scope, view, members), [service], [caller], { ...terms, members, expiresAt })
   const problems: string[] = []
   const parts = entries.map((given): Part => {

@@ -3,7 +3,7 @@
  * members (sharing/share-members.ts) and Host header.
  */
 import { dialAddressMeta, newDialAddress } from '../catalog/dial-address.ts'
-import { splitExceptions, withExceptions } from '../sharing/excepted-paths.ts'
+import { exceptedPaths, splitExceptions, withExceptions } from '../sharing/excepted-paths.ts'
 import { ownFormerTerms } from '../revocation/revocation.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import { MeshError } from '../../lib/errors.ts'
@@ -89,7 +89,22 @@ function refuseClosed(entries: ShareEntries, service: string, caller: PeerCaller
   if (!isRevoked && (!source || grantsAccess(source) || hasExpired(source))) return
   throw new MeshError(
     'bad-request',
-    `${callerText(caller)} is ${isRevoked ? 'revoked' : 'denied'} at ${service}, so --except has no share to narrow. To share it again, add --path, --method or --replace`,
+    `${callerText(caller)} is ${isRevoked ? 'revoked' : 'denied'} at ${service}, so --except has no share to narrow. To share it again, also state --path or --method, which keep its other former terms, or --replace, which discards them`,
+  )
+}
+
+/**
+ * Files and resources state all terms of a share, and inherit none. So an item that only excepts a path would take the place of a covering
+ * wildcard, and allow what that refuses.
+ */
+export function refuseWideningException(entries: ShareEntries, service: string, caller: PeerCaller, terms: ShareTerms): void {
+  const { except = [] } = terms
+  if (except.length === 0 || permissionsOf(terms) || caller.name === '*') return
+  const wildcard = splitExceptions(new EffectiveAccess(entries).of({ ...caller, name: '*' }, service).source?.permissions)
+  if (!wildcard.others && wildcard.except.every(each => exceptedPaths(except).includes(each))) return
+  throw new MeshError(
+    'bad-request',
+    `the share of ${service} with ${callerText(caller)} would allow requests that the one with *@${caller.peer} refuses; state its paths, methods and exceptions too`,
   )
 }
 

@@ -1,4 +1,5 @@
 /** Selects the proxies that enforce a changed config entry or peering, so that its writer can wait for their confirmation. */
+import { dialAddressMeta } from '../../../mesh/catalog/dial-address.ts'
 import { isSameJson } from '../../../lib/collections/same-json.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { providersOf } from '../../../mesh/config/intention-entry.ts'
@@ -80,7 +81,8 @@ export function proxiesOfSettings(change: CommittedChange, view: SharingView): C
 function sidecarRestrictions(entry: ConfigEntry | undefined): unknown[] {
   if (entry?.kind === 'mesh') return [entry.tls, entry.http, entry.transparentProxy.meshDestinationsOnly].filter(Boolean)
   if (entry?.kind !== 'service-defaults' && entry?.kind !== 'proxy-defaults') return []
-  return [entry.mutualTlsMode, entry.kind === 'service-defaults' && entry.rateLimits].filter(Boolean)
+  const ofService = entry.kind === 'service-defaults' ? [entry.rateLimits, entry.meta?.[dialAddressMeta]] : []
+  return [entry.mutualTlsMode, ...ofService].filter(Boolean)
 }
 
 function gatewayRestrictions(entry: ConfigEntry | undefined): unknown[] {

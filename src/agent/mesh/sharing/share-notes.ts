@@ -79,7 +79,7 @@ export function inheritanceNotes({ services, callers }: Shared, terms: ShareTerm
 /** Warns if the share of a named caller leaves out the paths, the quota or the expiry of the service's wildcard share. */
 function* wildcardNotes(service: string, caller: PeerCaller, { access }: SharingView): Generator<string> {
   const [own, wildcard] = [caller.name, '*'].map(name => access.direct.of({ ...caller, name }, service).source)
-  if (wildcard?.permissions?.length && !own?.permissions?.length)
+  if (splitExceptions(wildcard?.permissions).others && !splitExceptions(own?.permissions).others)
     yield `${callerText(caller)} may send all requests to ${service}: the paths and methods of *@${caller.peer} do not apply to its own share`
   if ((wildcard?.expiresAt && !own?.expiresAt) || (quotaText(wildcard?.limits) && !quotaText(own?.limits)))
     yield `the limits and expiry of *@${caller.peer} at ${service} do not apply to callers with a share of their own`

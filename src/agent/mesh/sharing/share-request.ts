@@ -42,6 +42,8 @@ export function readShareRequest(request: ShareTerms & { services: string[]; cal
   if (joined !== undefined)
     throw badRequest(`${JSON.stringify(joined)} would be one path: repeat ${except.includes(joined) ? '--except' : '--path'} for each`)
   if (exceptedPaths(except).includes('')) throw badRequest('--except / would leave nothing; to end a share, use "isthmus unshare"')
+  const excepted = request.paths?.find(path => exceptedPaths(except).some(each => `${path}/`.startsWith(`${each}/`)))
+  if (excepted !== undefined) throw badRequest(`--except also denies the path ${JSON.stringify(excepted)}: remove one of the two`)
   if (members.length > 0 && (services.length > 1 || services[0] === '*'))
     throw badRequest('members belong to one service: share it separately')
   if (members.length > maxMembers) throw badRequest(`share at most ${maxMembers} members at a time; a further command adds to them`)

@@ -1,7 +1,7 @@
 /** The operation `share`: exports services to peers and allows their callers, in one transaction. */
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import { MeshError } from '../../../lib/errors.ts'
-import { share } from '../../../mesh/access/share.ts'
+import { refuseWideningException, share } from '../../../mesh/access/share.ts'
 import { historyId, isWithdrawn, memberCaller } from '../../../mesh/apply/history.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { parseAppUrl } from '../../../mesh/catalog/app-url.ts'
@@ -28,7 +28,7 @@ import { membersOf } from '../../../mesh/sharing/share-members.ts'
 import { refuseRevokedForFile } from './listed-by-files.ts'
 import type { Alongside } from '../../state/catalog/pending-changes.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
-import { refineActor } from '../../lib/actor.ts'
+import { currentActor, refineActor } from '../../lib/actor.ts'
 import { commitAppShare } from './apps.ts'
 import { demandPreviewed } from './previewed.ts'
 import { diffOf, replacesTerms } from './share-diff.ts'
@@ -75,6 +75,8 @@ export async function shareServices(
   const review = (next: ShareEntry[], entries: ShareEntries) => {
     if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(entries.intentions(service), caller))))
       throw new MeshError('bad-request', advised`the share has ended, so nothing was changed; "${isthmus`share`}" lists the active ones`)
+    for (const service of currentActor()?.claimedFile ? services : [])
+      for (const caller of callers) refuseWideningException(entries, service, caller, terms)
     notes = inheritanceNotes(shared, terms, entries)
     const lifts = onlyExcepts(terms) ? [] : namedCalls(shared, entries)
     refuseRevokedForFile(

@@ -1,4 +1,5 @@
 /** Parses and validates one file of `isthmus apply`. Its keys are named as the flags of `share` and `import` are. */
+import { onlyExcepts } from '../../../mesh/sharing/shares.ts'
 import { exceptedPaths } from '../../../mesh/sharing/excepted-paths.ts'
 import { existsSync, realpathSync, statSync } from 'node:fs'
 import { METHODS } from 'node:http'
@@ -117,6 +118,20 @@ const shareItem = parsedBy(
   },
 )
 
+/** An item that states only exceptions keeps the terms of the app's wildcard for its peer, because its own share overrides that one. */
+function withWildcardTerms<Item extends Omit<ListedShare, 'line'>>(item: Item, all: readonly Item[]): Item {
+  const wildcard = all.find(each => each !== item && each.caller === item.caller.replace(/^[^@]*/, '*'))
+  if (!wildcard || item.ttl || !onlyExcepts(item.terms)) return item
+  const except = exceptedPaths([...(wildcard.terms.except ?? []), ...item.terms.except!])
+  const allowed = wildcard.terms.paths.includes('/') ? [] : wildcard.terms.paths
+  return {
+    ...item,
+    flags: `${wildcard.flags} ${item.flags}`.trim(),
+    terms: { ...wildcard.terms, paths: allowed, except },
+    ttl: wildcard.ttl,
+  }
+}
+
 function readCaFile(path: string) {
   // Opening a named pipe would block the agent.
   if (!statSync(path).isFile()) throw new UserError(`${path} must be a regular file`)
@@ -169,7 +184,7 @@ const appItem = parsedBy(
     const certsFlag = ForwardCerts === undefined ? '' : ` --${ForwardCerts ? '' : 'no-'}forward-certs`
     const flags = asFlags({ app: app?.url, 'app-ca': ca?.path, ...others }) + certsFlag
     const settings = flags ? { URL: app?.url, CA: ca?.pems ?? '', ServerName, HostHeader, SourceAddress, ForwardCerts } : undefined
-    return { name, flags, settings, warning: app?.warning, groups }
+    return { name, flags, settings, warning: app?.warning, groups: groups.map(group => group.map(each => withWildcardTerms(each, shares))) }
   },
 )
 

@@ -32,8 +32,10 @@ function shownCertificates(pems: string): string {
 
 /** `local` lists the app's addresses on this host, and `host` is the result of `hostHeaderOf`. */
 export function* appNotes(app: App, local: readonly string[], host: string | undefined, managed: ManagedServices): Generator<string> {
-  const { scheme, port, site } = parseAppUrl(app.url)
+  const { scheme, protocol, port, site } = parseAppUrl(app.url)
   if (site && host && host !== site && host !== meshHost) yield `the app gets the Host ${host} from --host-header, and not ${site}`
+  if (protocol !== 'tcp' && local.includes(app.address) && !isLoopbackHost(app.address))
+    yield `partners come from the address that is dialled, so Apache's "Require local" admits them; if the app listens on all addresses, write localhost instead of ${app.address}`
   for (const each of managed.proxyOf(hostService)?.upstreams ?? [])
     if (each.localBindPort === port && addressesOf(each).some(bound => local.some(address => coversAddress(bound, address))))
       yield `${portLine(each)}, so this share lets the partner call that service in your name`

@@ -101,7 +101,10 @@ export function registerShare(program: Command, context: CliContext): void {
     const wasShared = result.ReplacesTerms && !result.Changes?.some(each => each.Kind === 'exported-services' && each.Action === 'add')
     if (flags.format === 'json' || flags.dryRun) return
     if (flags.app && !wasShared && flags.hostHeader === undefined && parseAppUrl(flags.app).protocol === 'http')
-      say(context, "If the app's pages link to their own host, as Keycloak's and Gradio's do, add --host-header @mesh.")
+      say(
+        context,
+        "If the app's pages link to their own host, as Keycloak's and Gradio's do, add --host-header @mesh, which can also open its web server's default site.",
+      )
     await printImportSteps(call, named, { port: flags.app ? suggestedPort(flags.app) : undefined, wasShared })
   })
     .argument('[service...]', 'services of this cluster')

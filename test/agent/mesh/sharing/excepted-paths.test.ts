@@ -68,6 +68,7 @@ t.test('an exception alone admits no revoked or denied caller', async t => {
 t.test('an exception needs HTTP, and a path below the root', async t => {
   const { share } = await scene(t)
   await t.rejects(share({ ...admin, Services: ['db'] }), /need an HTTP service/)
+  await t.rejects(share({ ...admin, Paths: ['/admin/help'] }), /also denies the path/)
   await t.rejects(share({ Except: ['/'] }), /would leave nothing/)
   for (const path of ['admin', '/admin/*', '']) await t.rejects(share({ Except: [path] }), /must begin with/, path)
 })

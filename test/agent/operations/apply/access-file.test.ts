@@ -30,6 +30,12 @@ void t.test('the way of saving makes no difference', async t => {
   for (const name of Object.keys(variants)) t.same(await read(`${directory}/${name}`), await parse(text), name)
 })
 
+void t.test('a share with only an exception keeps the terms of the wildcard', async t => {
+  const shares = "[{ with: acme, except: /v1/secret/ }, { with: '*@acme', path: /v1, except: /v1/x, method: GET, rate: 5/s, for: 1d }]"
+  const [own, wildcard] = (await parse(`apps: [{ name: api, shares: ${shares} }]`)).apps[0]!.shares
+  t.same([own!.terms, own!.ttl], [{ ...wildcard!.terms, except: ['/v1/x', '/v1/secret'] }, wildcard!.ttl])
+})
+
 void t.test('an import lists the paths of form posts', async t => {
   const source = 'imports: [{ service: wiki@acme, allow-form-post: [/saml/acs] }]'
   t.match(await parse(source), { imports: [{ flags: '--allow-form-post /saml/acs', terms: { origins: ['form-post:/saml/acs'] } }] })

@@ -29,7 +29,7 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
     const hostNamed = async (name: string) => {
       const script = `http.createServer((request, response) => response.end(
           request.url === '/v1/at' ? request.socket.localAddress : '${name} for ' + request.headers['x-isthmus-partner']))
-        .listen(8080, '0.0.0.0', () => console.log('listening'))`
+        .listen(8080, '0.0.0.0', () => net.createServer().listen(8090, '127.0.0.1', () => console.log('listening')))`
       const app = start('unshare', ['--net', 'sh', '-c', 'ip link set lo up && exec "$0" -e "$1"', process.execPath, script])
       t.teardown(() => app.stop())
       await until('the app listens', async () => app.log().includes('listening'))
@@ -42,10 +42,10 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
         isthmus: (line: string) => exec(process.execPath, cliPath, ...line.split(' ')),
         /** Returns all that the command prints, also if it fails. */
         output: (line: string) => exec('sh', '-c', `"$0" "$1" ${line} 2>&1 || echo failed`, process.execPath, cliPath),
-        async up() {
-          const up = start('nsenter', [...enter, process.execPath, cliPath, 'up', '--foreground'], env)
-          t.teardown(() => up.stop())
-          await until(`${name} is up`, async () => up.log().includes(`${name} is up`), 120_000)
+        async start(line: string, ready: string) {
+          const running = start('nsenter', [...enter, process.execPath, cliPath, ...line.split(' ')], env)
+          t.teardown(() => running.stop())
+          await until(ready, async () => running.log().includes(ready), 120_000)
         },
       }
     }
@@ -54,7 +54,7 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
     for (const [at, host] of [vendor, acme].entries()) {
       await host.shell(`ip address add 10.7.0.${at + 1}/24 dev eth0; ip link set eth0 up`)
     }
-    await Promise.all([vendor.up(), acme.up()])
+    await Promise.all([vendor.start('up --foreground', 'vendor is up'), acme.start('up --foreground', 'acme is up')])
 
     await until('acme calls', async () => (await acme.shell('curl -sm5 localhost:9000/v1')) === 'vendor for acme')
     await until('the vendor calls', async () => (await vendor.shell('curl -sm5 localhost:9000/')).startsWith('acme'))
@@ -84,4 +84,11 @@ for (const release of readdirSync(golden).filter(each => existsSync(join(golden,
     await until('a network client connects', async () => (await vendor.shell('ss -Htn sport 9005')).includes('ESTAB'))
     await vendor.isthmus('import db@acme --listen 9005')
     t.notMatch(await session, '28', 'a port that moves to loopback drops its network clients before they time out')
+
+    await t.test('on a Kubernetes node, a share of an app on loopback is refused', { skip: needsProgram('nft') }, async t => {
+      await vendor.shell(`nft 'add table ip node; add chain ip node input { type filter hook input priority 0; }
+        add rule ip node input ip saddr != 127.0.0.0/8 ip daddr 127.0.0.0/8 drop'`)
+      await vendor.start('sidecar --as plain --port 8090', 'is running')
+      t.match(await vendor.output('share plain --with acme'), /Nothing was changed.*firewall drops.*--source-address 127.0.0.6.*failed/s)
+    })
   })

@@ -163,7 +163,7 @@ export class Sidecar extends ProxyBase implements RunningSidecar {
     // An in-process app needs no transparent capture either: its calls by name are made in memory.
     else this.#captureLoaded = Promise.resolve()
     metrics.gauges.namesFaults = () => this.#capture?.namesFaults
-    if (!link) metrics.gauges.appRoute = () => this.#appAddress.partnerRoute()
+    if (!link) metrics.gauges.appRoute = this.#appAddress
     metrics.gauges.isBinding = () => this.#outbound.isBinding
     const { pool } = metrics.gauges
     const sum = (count: (upstream: Upstream) => number) => this.#outbound.upstreams.reduce((total, upstream) => total + count(upstream), 0)

@@ -45,6 +45,7 @@ export class QueryAnswers {
   async #answer(query: ProxyQuery): Promise<object> {
     const { kind, metrics, logger } = this.#options
     if (query.kind === 'probe') return probeEndpoints(query.probe, query.testsSize)
+    if (query.kind === 'app-route') return { route: await metrics.gauges.appRoute?.testRoute() }
     if (query.kind === 'log')
       return { role: kind, pid: process.pid, version: buildName, lines: recentWarnings(logger) } satisfies ProcessLog
     const own = await metrics.read()

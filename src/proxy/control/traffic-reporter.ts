@@ -155,7 +155,7 @@ export class TrafficReporter {
       ...openIn(this.#options.metrics),
       limits: limits.read(),
       outcomes: this.#outcomes.report(last.atMs),
-      appRoute: gauges.appRoute(),
+      appRoute: gauges.appRoute?.knownRoute(),
       unboundMetrics: gauges.unboundOutlet(),
       memoryBytes: this.#memoryBytes,
       keyFailures: Array.from(keyFailures, ({ sinceMs, ...each }) => ({ ...each, ageMs: Math.max(0, last.atMs - sinceMs) })),

@@ -3,7 +3,6 @@
  * Local callers may reach the app of a pod or of `isthmus run` at ::1 in place of 127.0.0.1 (lib/dial/loopback.ts). In a pod, the app's
  * `fallback` address is tried if the connection is refused.
  */
-import { isSameJson } from '../../lib/collections/same-json.ts'
 import { type HostRoute, hostRouteOf } from '../../lib/dial/host-source.ts'
 import type { Socket } from 'node:net'
 import { dialApp, dialFromSource } from '../../lib/dial/app.ts'
@@ -40,7 +39,7 @@ export class AppAddress {
   readonly #loopback = new Loopback()
   readonly #options: AppAddressOptions
   #self: Self | undefined
-  #route: { app: App; found: HostRoute | 'testing' | undefined; atMs: number } | undefined
+  readonly #route = { found: 'testing' as HostRoute | 'testing' | undefined, atMs: -Infinity }
 
   constructor(options: AppAddressOptions = {}) {
     this.#options = options
@@ -53,7 +52,8 @@ export class AppAddress {
   update(self: Self): void {
     if (self === this.#self) return
     this.#self = self
-    this.partnerRoute()
+    this.#route.atMs = -Infinity
+    this.knownRoute()
     if (!self.app || !this.#mayFallBack(self.app)) return
     const paths = [...self.expose, ...(self.exposedChecks?.paths ?? [])]
     for (const port of new Set([self.app.port, ...paths.map(each => each.localPathPort)])) if (port) void this.#loopback.observe(port)
@@ -77,18 +77,21 @@ export class AppAddress {
     return withFallback(dialAt(app), app, dialAt)
   }
 
-  /** Returns the last known problem of the partners' route to the app, and tests it again in the background. */
-  partnerRoute(): HostRoute | 'testing' | undefined {
+  /** Returns the problem of the partners' route to the app, if it has one. */
+  async testRoute(): Promise<HostRoute | undefined> {
     const self = this.#self
     const address = self?.app && !self.app.socketPath && (self.app.port || self.app.tls) ? ipv4LoopbackOf(self.app.address) : undefined
-    if (!self?.app || !address || (this.#hasStatedSource(self.app) ? self.app.sourceAddress : partnerSourceOf(self)) !== hostSource)
-      return undefined
-    const app = { ...self.app, address, avoidsHostAddress: self.avoidsHostAddress }
-    if (!isSameJson(this.#route?.app, app)) this.#route = { app, found: 'testing', atMs: -Infinity }
-    const route = this.#route!
-    if (performance.now() - route.atMs > retestMs) {
+    if (!self?.app || !address) return undefined
+    const source = this.#hasStatedSource(self.app) ? self.app.sourceAddress : partnerSourceOf(self)
+    return source === hostSource ? hostRouteOf({ ...self.app, address, avoidsHostAddress: self.avoidsHostAddress }) : undefined
+  }
+
+  /** Returns the last result of `testRoute`, and repeats that test in the background. */
+  knownRoute(): HostRoute | 'testing' | undefined {
+    const route = this.#route
+    if (this.#self && performance.now() - route.atMs > retestMs) {
       route.atMs = performance.now()
-      void hostRouteOf(app).then(found => (route.found = found))
+      void this.testRoute().then(found => (route.found = found))
     }
     return route.found
   }

@@ -139,7 +139,8 @@ export class ProxyMetrics {
     /** The port that was taken for port 0 in `envoy_prometheus_bind_addr`. */
     freeOutletPort: (): number | undefined => undefined,
     isBinding: (): boolean => false,
-    appRoute: (): string | undefined => undefined,
+    /** The problem of the partners' route to a sidecar's app (inbound/app-address.ts). */
+    appRoute: undefined as { knownRoute(): string | undefined; testRoute(): Promise<string | undefined> } | undefined,
     /** The faults of the names of `up --dns`; undefined unless this sidecar has checked them. */
     namesFaults: (): NamesFault[] | undefined => undefined,
     open: new Map<Direction, () => number>(),

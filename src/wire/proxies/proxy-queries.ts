@@ -15,8 +15,12 @@ export const ProxyQuery = z.discriminatedUnion('kind', [
   /** `withProcess` adds the metrics of a process that runs several sidecars. */
   z.object({ kind: z.literal('metrics'), withProcess: z.boolean() }),
   z.object({ kind: z.literal('log') }),
+  z.object({ kind: z.literal('app-route') }),
 ])
 export type ProxyQuery = z.infer<typeof ProxyQuery>
+
+/** `route` is like `appRoute` of a traffic report. */
+export const AppRouteAnswer = z.object({ route: z.string().optional() })
 
 /** GET with the parameters of `why` -> EndpointProbe[]: the handshakes of a proxy on the asked agent's host. */
 export const probePath = '/v1/isthmus/probe'

@@ -41,7 +41,7 @@ export function readShareRequest(request: ShareTerms & { services: string[]; cal
   const joined = paths.find(path => /,\s*\//.test(path))
   if (joined !== undefined)
     throw badRequest(`${JSON.stringify(joined)} would be one path: repeat ${except.includes(joined) ? '--except' : '--path'} for each`)
-  if (exceptedPaths(except).includes('')) throw badRequest('--except / would leave nothing; to end a share, use "isthmus unshare"')
+  if (exceptedPaths(except).includes('')) throw badRequest('--except / would leave nothing; to end all access, unshare the service')
   const excepted = request.paths?.find(path => exceptedPaths(except).some(each => `${path}/`.startsWith(`${each}/`)))
   if (excepted !== undefined) throw badRequest(`--except also denies the path ${JSON.stringify(excepted)}: remove one of the two`)
   if (members.length > 0 && (services.length > 1 || services[0] === '*'))

@@ -150,8 +150,7 @@ function sidecarSelf(
     lanNamesOnWan: false,
     app: appOf(instance.service, serviceSourceAddress),
     ...(isSourceAddress(serviceSourceAddress) && { serviceSourceAddress }),
-    // The exports need no watch here: a service's earlier export ends only when its `inboundPeers` change.
-    ...(avoidsHostAddress(service, context.unfiltered ?? tables) && { avoidsHostAddress: true }),
+    ...(avoidsHostAddress(service, context.unfiltered ?? tables, defaults, builder) && { avoidsHostAddress: true }),
     ...(isManaged(instance.service) && { isManaged: true }),
     ...hostOf(instance.service, hostHeaderOf(defaults)),
     ...(omitsCerts(defaults) && { omitsCerts: true }),

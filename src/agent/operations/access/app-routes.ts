@@ -1,4 +1,6 @@
 /** Asks the sidecars of the services that `share` opens how they reach their apps, so that a share which cannot work is refused. */
+import type { ProxyStream } from '../../../wire/cluster/server-link.ts'
+import { AppRouteAnswer } from '../../../wire/proxies/proxy-queries.ts'
 import { setTimeout as delay } from 'node:timers/promises'
 import { ipv4LoopbackOf } from '../../../lib/dial/loopback.ts'
 import { MeshError } from '../../../lib/errors.ts'
@@ -12,7 +14,7 @@ import { proxyStreams } from '../../mesh/traffic/confirm-change.ts'
 import type { AccessRequest } from './request.ts'
 import { partsOf, sharingSource } from './sharing-source.ts'
 
-/** A sidecar that has not reported by then is left to `check`. */
+/** A sidecar that has not answered by then is left to `check`. */
 const maxWaitMs = 3000
 
 /** Returns warnings. Throws if a service is not shared yet, and partners could not reach its app. */
@@ -30,8 +32,10 @@ export async function reviewAppRoutes(call: AccessRequest, names: readonly strin
   }
   if (services.size === 0) return []
   const { streams } = await proxyStreams(partsOf(call), { services: [...new Set(services.values())], meshGateways: false, revision: 0 })
-  const testing = streams.filter(each => !isOutdated(each.capabilities) && !isXdsClient(each.capabilities))
-  const routes = await reportedRoutes(call, new Set(testing.map(each => proxyKey(each.node, each.proxyId))).intersection(services))
+  const testing = streams.filter(
+    each => !isOutdated(each.capabilities) && !isXdsClient(each.capabilities) && services.has(proxyKey(each.node, each.proxyId)),
+  )
+  const routes = await Promise.all(testing.map(async each => [proxyKey(each.node, each.proxyId), await routeOf(call, each)] as const))
   const warnings = new Set<string>()
   for (const [proxy, route] of routes) {
     const problem = routeProblem(services.get(proxy)!, route, tables)
@@ -41,13 +45,14 @@ export async function reviewAppRoutes(call: AccessRequest, names: readonly strin
   return [...warnings]
 }
 
-async function reportedRoutes(call: AccessRequest, proxies: ReadonlySet<string>): Promise<Map<string, string | undefined>> {
-  const routes = new Map<string, string | undefined>()
-  for (const endMs = performance.now() + maxWaitMs; routes.size < proxies.size && performance.now() < endMs;) {
-    const { heard } = await call.agent.traffic.scene()
-    for (const { proxy, report } of heard.flatMap(each => each.reports))
-      if (proxies.has(proxy) && report.appRoute !== 'testing') routes.set(proxy, report.appRoute)
-    if (routes.size < proxies.size) await delay(100)
+/** A sidecar at another server cannot be queried, so its traffic report is awaited. */
+async function routeOf({ agent: { traffic } }: AccessRequest, { node, proxyId }: ProxyStream): Promise<string | undefined> {
+  const own = traffic.queries.on(node).find(each => each.proxyId === proxyId)
+  if (own) return (await traffic.queries.ask(own, { kind: 'app-route' }, AppRouteAnswer, maxWaitMs))?.route
+  for (const endMs = performance.now() + maxWaitMs; performance.now() < endMs; await delay(100)) {
+    const reports = (await traffic.scene()).heard.flatMap(each => each.reports)
+    const found = reports.find(({ proxy, report }) => proxy === proxyKey(node, proxyId) && report.appRoute !== 'testing')
+    if (found) return found.report.appRoute
   }
-  return routes
+  return undefined
 }

@@ -50,6 +50,7 @@ t.test("a wildcard's exception names the callers to which it does not apply", as
   const { share } = await scene(t)
   await share({})
   t.match((await share(admin, '*')).Warnings.join('\n'), 'isthmus share api --with web@east --except /admin')
+  t.notMatch((await share(admin)).Warnings.join('\n'), 'exceptions', 'the advised exception ends that')
 })
 
 t.test('an exception alone admits no revoked or denied caller', async t => {

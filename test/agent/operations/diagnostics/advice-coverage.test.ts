@@ -128,7 +128,11 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'peering offboard': 'a restored peering',
     'snapshot restore': 'a restore without the cluster key',
   },
-  'share-notes': { gateway: 'a missing mesh gateway', 'guest update': 'an unknown caller of a guest' },
+  'share-notes': {
+    gateway: 'a missing mesh gateway',
+    'guest update': 'an unknown caller of a guest',
+    share: 'the advised exception ends that',
+  },
   'establish-warnings': {
     'peering delete': 'the advised command makes the second name work',
     'peering update': 'the advised command confirms the takeover',
@@ -157,7 +161,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
 const folders = words(`
   agent/state/backup agent/operations/diagnostics agent/operations/access agent/apis/http/endpoints/operator agent/mesh/sharing agent/mesh/traffic cli/commands/diagnostics/check mesh/access`)
 const testFiles = words(`
-  e2e/sharing/apply
+  agent/mesh/sharing/excepted-paths e2e/sharing/apply
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/mesh/traffic/lost-servers agent/mesh/traffic/targets
   e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move agent/mesh/dns/loopback agent/mesh/peering/partner-meta
   e2e/peering/token-mix-ups cli/revocations`)

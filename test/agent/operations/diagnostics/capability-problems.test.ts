@@ -33,7 +33,7 @@ t.test('an Envoy is named for an https app, and for a port that refuses web page
   await world.meshService('api', { config: { isthmus_app_url: 'https://wiki.example' } })
   t.match(problems(envoy), 'cannot reach its https:// app')
   await world.meshService('api', { upstreams: [Upstream.parse({ destinationName: 'db', config: { isthmus_allowed_origins: [] } })] })
-  t.match(problems(envoy), 'foreign web pages')
+  t.match(problems(envoy), "other partners' web pages")
   t.equal(problems(ownCapabilities), '')
 })
 

@@ -25,7 +25,8 @@ export interface AppAddressOptions {
   runsApp?: boolean | undefined
 }
 
-const retestMs = 2000
+/** A test lists the host's interfaces, and one process may run hundreds of sidecars. */
+const retestMs = 10_000
 
 const isRefused = (dialed: Dialed<Socket>) => !dialed.ok && dialed.cause === 'ECONNREFUSED'
 
@@ -53,7 +54,7 @@ export class AppAddress {
     if (self === this.#self) return
     this.#self = self
     this.#route.atMs = -Infinity
-    this.knownRoute()
+    if (self.inboundPeers.length > 0) this.knownRoute()
     if (!self.app || !this.#mayFallBack(self.app)) return
     const paths = [...self.expose, ...(self.exposedChecks?.paths ?? [])]
     for (const port of new Set([self.app.port, ...paths.map(each => each.localPathPort)])) if (port) void this.#loopback.observe(port)

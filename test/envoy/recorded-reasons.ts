@@ -20,6 +20,13 @@ export const reasons: Record<string, Row[]> = {
   'A shared app on loopback must not take partners for local clients.': [
     [/ cluster\[local_app\]\.upstream_bind_config\.source_address\./, lacking, /^(?:127\.0\.0\.6|0)$/],
   ],
+  "An Envoy before 1.33 must not obey a caller's x-envoy-* headers.": [
+    [/\.internal_address_config\.cidr_ranges\[0\]\./, lacking, /^(?:0\.0\.0\.0|32)$/],
+  ],
+  'A loopback port to a peer refuses foreign web pages.': [
+    [/-sidecar listener\[\w+\?peer=.*\.http_filters$/, 'http.router', 'isthmus.pages,http.router'],
+    [/-sidecar listener\[\w+\?peer=.*\.http_filters\[isthmus\.pages\]/, lacking, any],
+  ],
   'A caller of a peer that no intention names is denied, also where the default allows.': [
     [/^01 (?:api|db)-sidecar .*\.decision\[(?:dc2\/gateway for )?dc1\/web/, 'allow', 'deny'],
     [/^0[123] (?:api|db)-sidecar .*\.decision\[(?:dc2\/gateway for )?dc1\/job/, 'allow', 'deny'],

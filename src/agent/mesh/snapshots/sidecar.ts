@@ -2,7 +2,7 @@
  * Builds the snapshot of a sidecar: its identity, who may call it and with which permissions, and its upstreams. The snapshot contains only
  * what this service needs, so that a proxy cannot learn about others.
  */
-import { avoidsHostAddress } from '../../state/catalog/entries/dial-address.ts'
+import { avoidsHostAddress, exportedSince } from '../../state/catalog/entries/dial-address.ts'
 import { isIP } from 'node:net'
 import { exposedAddress, exposedPaths } from '../../../mesh/catalog/exposed-check.ts'
 import { permittedPaths } from '../../../mesh/acl/defaults-permissions.ts'
@@ -135,6 +135,7 @@ function sidecarSelf(
   const localRequestTimeoutMs = timeout('local_request_timeout_ms', defaults?.localRequestTimeoutMs)
   const localIdleTimeoutMs = timeout('local_idle_timeout_ms')
   const expose = firstPaths(proxy.expose.paths, permittedPaths(defaults, proxy.localServicePort), global?.expose.paths)
+  const protocol = builder.read(tables.protocol(service))
   const hostWide = hostWideOf(instance)
   const serviceSourceAddress = defaults?.meta?.[sourceAddressMeta]
   const othersIpv6Ports = ipv6PortsOfOthers(instance, [proxy.localServicePort ?? 0, ...expose.map(each => each.localPathPort)], tables)
@@ -145,12 +146,14 @@ function sidecarSelf(
     serviceId: proxy.destinationServiceId ?? '',
     ...placeOf(context),
     spiffeId: serviceId(context.ca.trustDomain, datacenter, service, tables.partitionName),
-    protocol: builder.read(tables.protocol(service)),
+    protocol,
     listen: listenAddress(instance),
     lanNamesOnWan: false,
     app: appOf(instance.service, serviceSourceAddress),
     ...(isSourceAddress(serviceSourceAddress) && { serviceSourceAddress }),
-    ...(avoidsHostAddress(service, context.unfiltered ?? tables, defaults, builder) && { avoidsHostAddress: true }),
+    ...(avoidsHostAddress(defaults, protocol, exportedSince(service, context.unfiltered ?? tables, builder)) && {
+      avoidsHostAddress: true,
+    }),
     ...(isManaged(instance.service) && { isManaged: true }),
     ...hostOf(instance.service, hostHeaderOf(defaults)),
     ...(omitsCerts(defaults) && { omitsCerts: true }),

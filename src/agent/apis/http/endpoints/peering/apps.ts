@@ -1,5 +1,5 @@
 /** /v1/isthmus/apps: shares a running app of this agent's host, or removes it. agent/operations/apps/README.md explains the steps. */
-import { avoidsHostAddress } from '../../../../state/catalog/entries/dial-address.ts'
+import { avoidsHostAddress, exportedSince } from '../../../../state/catalog/entries/dial-address.ts'
 import { fallbackProblem } from '../../../../mesh/sharing/app-reach.ts'
 import { hostRouteOf } from '../../../../../lib/dial/host-source.ts'
 import * as z from 'zod'
@@ -72,7 +72,7 @@ const shareStep = clusterStep(
     }
     const target = {
       ...appOf(sidecar, defaults.meta?.[sourceAddressMeta]),
-      avoidsHostAddress: avoidsHostAddress(service, tables, defaults),
+      avoidsHostAddress: avoidsHostAddress(defaults, defaults.protocol ?? '', exportedSince(service, tables) ?? 'new'),
     }
     return { result, target, host: hostHeaderOf(defaults) }
   },

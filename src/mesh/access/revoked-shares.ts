@@ -7,10 +7,10 @@ import { nameKey } from '../names/service-name.ts'
 import { isExportedToPeer } from '../routing/exported.ts'
 import { asWritten } from '../sharing/group-expansion.ts'
 import { membersOf, serviceOfMember } from '../sharing/share-members.ts'
-import { expiryOf, hasExpired, type StoredSource, wasDenied } from '../sharing/share-state.ts'
+import { expiryOf, hasExpired, type StoredSource } from '../sharing/share-state.ts'
 import { grantOf, grantsAccess, type PeerCaller, type ShareEntries, withIntentions } from '../sharing/shares.ts'
 import { revocationsOf } from '../revocation/closed-calls.ts'
-import { type Call, type Calls, commonCalls, covers, type FormerTerms, type Revocation } from '../revocation/revocation.ts'
+import { type Call, type Calls, commonCalls, type FormerTerms, type Revocation } from '../revocation/revocation.ts'
 import type { Revocations } from '../revocation/revocations.ts'
 
 export interface UnshareScope {
@@ -53,8 +53,7 @@ export function revokedShares(entries: ShareEntries, unshared: Unshared, request
       const [access, call] = [before.of(caller, service), shareCall(service, caller)]
       const own = sourcesFrom(asWritten(entries.intentions(service)), caller).find(isSame)
       const isRemoved = own !== undefined && !unshared.removed.get(nameKey(service))?.sources.includes(own)
-      const hadShare = isRemoved || (own && wasDenied(own) && named.some(each => covers(shareCall(service, each), call)))
-      const hadAccess = hadShare || passesAnywhere(access) || relifted.some(each => each.caller === call.caller && each.peer === call.peer)
+      const hadAccess = isRemoved || passesAnywhere(access) || relifted.some(each => each.caller === call.caller && each.peer === call.peer)
       if (!denied.some(isSame) && (!hadAccess || passesAnywhere(after.of(caller, service)))) continue
       const former = isRemoved ? formerTermsOf(own) : formerTermsOf(access.own.source, { isInherited: true })
       closed.push({ ...call, ...(former && { former }), ...(denied.some(isSame) && { isOverriding: true }) })
@@ -102,7 +101,7 @@ function closedMembers(entries: ShareEntries, { exports }: Unshared, service: st
 }
 
 export function formerTermsOf(source: StoredSource | undefined, marks: Pick<FormerTerms, 'isInherited'> = {}): Revocation['former'] {
-  if (!source || wasDenied(source) || !(grantsAccess(source) || hasExpired(source))) return undefined
+  if (!source || !(grantsAccess(source) || hasExpired(source))) return undefined
   const grant = grantOf(source)
   if (!grant) return 'unknown'
   const terms = {

@@ -76,12 +76,15 @@ export function withDenied(entry: ServiceIntentions, callers: readonly Caller[])
   return { ...entry, sources: [...denials.values(), ...entry.sources.filter(each => !denials.has(keyOf(each)))] }
 }
 
-/** Removes the callers' shares, including the expired ones. Their denials stay. */
+/** Removes the callers' shares, including the expired ones. Their denials stay, so an expired share that was also denied leaves one. */
 function withoutShares(entries: ShareEntries, service: string, callers: readonly PeerCaller[]): ServiceIntentions {
   const entry = asWritten(entries.intentions(service)) ?? ServiceIntentions.parse({ kind: 'service-intentions', name: service })
   const isNamed = (source: IntentionSource) => callers.some(each => (each.name === '' ? each.peer === source.peer : isCaller(source, each)))
-  const isShare = (source: IntentionSource) => grantsAccess(source) || (hasExpired(source) && !wasDenied(source))
-  return { ...entry, sources: entry.sources.filter(each => !isNamed(each) || !isShare(each)) }
+  const remainsOf = (source: IntentionSource) => {
+    if (!isNamed(source) || !(grantsAccess(source) || hasExpired(source))) return source
+    return hasExpired(source) && wasDenied(source) ? strictDenial({ name: source.name, peer: source.peer }) : []
+  }
+  return { ...entry, sources: entry.sources.flatMap(remainsOf) }
 }
 
 /** Returns the names that must be denied, once the shares of the given caller are removed. */

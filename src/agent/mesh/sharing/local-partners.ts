@@ -9,7 +9,7 @@ import { hostSource, sidecarSourceAddress, sourceAddressMeta } from '../../../me
 import { type NodeService, lanAddress } from '../../../mesh/catalog/service.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { isSameName } from '../../../mesh/names/service-name.ts'
-import { consumersIn } from '../../../mesh/routing/exported.ts'
+import { hasConsumer } from '../../../mesh/routing/exported.ts'
 import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
@@ -60,10 +60,11 @@ export function isOpenToPartners(
 ): boolean {
   const { tables, access } = sharingView(source, get)
   const exports = get('exported-services', tables.partitionName)
-  const callers = (name: string) => consumersIn(exports, name).flatMap(peer => access.ofOrigin({ peer }, name))
-  return [...namesLeadingTo(tables, service).value, ...names]
-    .flatMap(callers)
-    .some(({ routes, failovers }) => [...routes, ...failovers].some(each => each.isOpen && isSameName(each.target, service)))
+  const reaches = (name: string, peer: string) =>
+    access
+      .ofOrigin({ peer }, name)
+      .some(({ routes, failovers }) => [...routes, ...failovers].some(each => each.isOpen && isSameName(each.target, service)))
+  return [...namesLeadingTo(tables, service).value, ...names].some(name => hasConsumer(exports, name, peer => reaches(name, peer)))
 }
 
 /** `get` returns the entries as they are after the write. */

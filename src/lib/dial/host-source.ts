@@ -2,20 +2,21 @@
  * Connects to an app from the host's network address, for the source address `host`. If the host has no such address, the connection fails:
  * it is never made from a loopback address.
  */
-import { isLoopbackDropped, secondLoopback } from './loopback-test.ts'
+import { isLoopbackDropped } from './loopback-test.ts'
 import { createSocket } from 'node:dgram'
 import type { Socket } from 'node:net'
 import { isSameJson } from '../collections/same-json.ts'
 import type { AppTarget } from './app.ts'
 import type { Dialed } from './connect.ts'
 import { listeningAddresses, recentListeners } from './listeners.ts'
-import { ipv4Loopback } from './loopback.ts'
+import { ipv4Loopback, secondLoopback } from './loopback.ts'
 import { hostSourceProblem, networkAddress } from '../net/host-network.ts'
 
 /** Listing the interfaces and listeners takes milliseconds on a host with many containers, so it is not done for each connection. */
 const refreshMs = 1000
 
 /**
+ * Names the problem of an app that is dialled from the host's network address.
  * - `host-address`: the app is dialled at the source address itself.
  * - `host-address-as-fallback`: the same, because connections to loopback are dropped.
  * - `dropped`: the app is only on loopback, and cannot be reached.

@@ -5,9 +5,7 @@
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { setImmediate as nextTurn, setTimeout as delay } from 'node:timers/promises'
-import { ipv4Loopback } from './loopback.ts'
-
-export const secondLoopback = '127.0.0.6'
+import { ipv4Loopback, secondLoopback } from './loopback.ts'
 
 const refreshMs = 10_000
 /** The kernel completes a handshake on loopback at once, so this wait is only a margin. */

@@ -10,6 +10,8 @@ import { listeningAddresses } from './listeners.ts'
 
 export const ipv4Loopback = '127.0.0.1'
 export const ipv6Loopback = '::1'
+/** A loopback address that apps do not take for that of a local client. Operators also write it in `isthmus-dial-address`. */
+export const secondLoopback = '127.0.0.6'
 
 /** Returns the address in 127.0.0.0/8 that a connection to `host` reaches, if that is known without a lookup. */
 export function ipv4LoopbackOf(host: string): string | undefined {

@@ -2,14 +2,13 @@
  * Connects to an app on behalf of a partner (a caller of a peer, or a guest). Many apps trust their clients on loopback, so such a
  * connection to an app on loopback comes from another source address than those of local callers.
  */
-import { secondLoopback } from './loopback-test.ts'
 import { isIPv4, type Socket } from 'node:net'
 import { isLoopbackHost } from '../net/address.ts'
 import { networkAddress } from '../net/host-network.ts'
 import { plainAddress } from '../net/origin.ts'
 import { dialFromSource, type AppTarget } from './app.ts'
 import { refused, type Dialed } from './connect.ts'
-import { ipv4Loopback, ipv4LoopbackOf, isIpv6Loopback } from './loopback.ts'
+import { ipv4Loopback, ipv4LoopbackOf, isIpv6Loopback, secondLoopback } from './loopback.ts'
 
 /** Apps commonly trust only 127.0.0.1. Only Linux has the rest of 127.0.0.0/8. */
 export const otherLoopback = process.platform === 'linux' ? secondLoopback : undefined

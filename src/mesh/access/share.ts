@@ -2,7 +2,8 @@
  * Computes the changes of config entries that create or change shares: the exports and intentions, and the entries for the shared service's
  * members (sharing/share-members.ts) and Host header.
  */
-import { dialAddressMeta, newDialAddress } from '../catalog/dial-address.ts'
+import { secondLoopback } from '../../lib/dial/loopback.ts'
+import { dialAddressMeta } from '../catalog/dial-address.ts'
 import { exceptedPaths, splitExceptions, withExceptions } from '../sharing/excepted-paths.ts'
 import { ownFormerTerms } from '../revocation/revocation.ts'
 import { isSameJson } from '../../lib/collections/same-json.ts'
@@ -222,7 +223,7 @@ function withSettings(entries: ShareEntries, service: string, terms: ShareTerms)
 }
 
 export function metaWithSettings({ name, meta: before = {} }: ServiceDefaults, terms: ShareTerms): ServiceDefaults['meta'] {
-  const dialled = terms.redialled?.some(each => isSameName(each, name)) && { [dialAddressMeta]: newDialAddress }
+  const dialled = terms.redialled?.some(each => isSameName(each, name)) && { [dialAddressMeta]: secondLoopback }
   const meta = { ...withForwardCerts(withHostHeader(before, terms.hostHeader), terms.forwardCerts), ...dialled }
   return Object.keys(meta).length > 0 ? meta : undefined
 }

@@ -96,7 +96,7 @@ export function appHostOf(proxy: ProxyConfig, chosen: string | undefined): HostS
   return { ...(hostHeader ? { hostHeader } : { appHost }), isOnlyHost: true }
 }
 
-/** These are fields of a sidecar's `Self`. */
+/** The settings that decide which `Host` header a sidecar sends to its app. They are part of the sidecar's `Self`. */
 export interface HostSettings {
   hostHeader?: string
   appHost?: string

@@ -29,7 +29,7 @@ export interface ShareEntries extends MemberEntries {
   samenessGroup?: ((name: string) => SamenessGroup | undefined) | undefined
   /** Returns the discovery chain of a name that has routes. */
   chain?: ((name: string) => DiscoveryChain | undefined) | undefined
-  /** They are not applied to `exports` and `intentions`. */
+  /** The stored revocations. `exports` and `intentions` are as written, without the denials that are derived from these. */
   revocations?: Revocations | undefined
 }
 

@@ -1,8 +1,8 @@
 /** Explains the ways to an app at which partners look like local clients, or which a firewall drops (lib/dial/host-source.ts). */
 import { chosenDialAddress, type DialTables, keepsEarlierAddress } from '../../state/catalog/entries/dial-address.ts'
-import { ipv4LoopbackOf } from '../../../lib/dial/loopback.ts'
+import { ipv4LoopbackOf, secondLoopback } from '../../../lib/dial/loopback.ts'
 import type { HostRoute } from '../../../lib/dial/host-source.ts'
-import { dialAddressMeta, newDialAddress } from '../../../mesh/catalog/dial-address.ts'
+import { dialAddressMeta } from '../../../mesh/catalog/dial-address.ts'
 import { type NodeService, lanAddress } from '../../../mesh/catalog/service.ts'
 import { hostSource, sourceAddressMeta } from '../../../mesh/catalog/source-address.ts'
 import { plainInstances } from '../../state/catalog/entries/linked-services.ts'
@@ -16,7 +16,7 @@ export function gatewayRoute(service: string, gateway: NodeService, tables: Tabl
 }
 
 const firewall = "this host's firewall drops connections from its network address to 127.0.0.0/8, as on a Kubernetes node"
-const sourceStep = `pass --source-address ${newDialAddress} to its sidecar or to "share --app", or set ${sourceAddressMeta} to that in the Meta of its service-defaults`
+const sourceStep = `pass --source-address ${secondLoopback} to its sidecar or to "share --app", or set ${sourceAddressMeta} to that in the Meta of its service-defaults`
 
 const looksLocal = (service: string) =>
   `The app of ${service} is dialled at the address from which partners come, so Apache's "Require local" admits them`
@@ -39,6 +39,6 @@ export function routeProblem(service: string, route: string | undefined, tables:
   if (route !== 'host-address' || !keepsEarlierAddress(service, tables)) return undefined
   return {
     text: `${looksLocal(service)}.`,
-    advice: `To dial it at ${newDialAddress}, repeat the share command for ${service}. For files and resources, set ${dialAddressMeta} to ${newDialAddress} in the Meta of its service-defaults. If its site is served only at the host's address, set that key to host.`,
+    advice: `To dial it at ${secondLoopback}, repeat the share command for ${service}. For files and resources, set ${dialAddressMeta} to ${secondLoopback} in the Meta of its service-defaults. If its site is served only at the host's address, set that key to host.`,
   }
 }

@@ -19,8 +19,11 @@ const expandedKinds = new Set(['sameness-group', 'exported-services', 'service-i
  * Returns the changes with their exports and intentions as they are enforced. A change of a sameness group or a revocation also becomes a
  * change of each of those entries that it affects. The changes of one such entry are merged into one.
  */
-export function asEnforced(changes: readonly CommittedChange[], tables: Tables): CommittedChange[] {
-  const revocations = [formerRevocations(changes, tables), tables.revocations().value] as const
+export function asEnforced(
+  changes: readonly CommittedChange[],
+  tables: Tables,
+  revocations = revocationsAround(changes, tables),
+): CommittedChange[] {
   const hasRevocations = revocations.some(each => each.all.length > 0)
   if (!hasRevocations && tables.configEntries('sameness-group').value.length === 0) return [...changes]
   const ofEntries = changes.filter(each => isConfigEntryKind(each.kind))
@@ -52,13 +55,14 @@ export function asEnforced(changes: readonly CommittedChange[], tables: Tables):
   ]
 }
 
-export function formerRevocations(changes: readonly CommittedChange[], tables: Tables): Revocations {
+/** Returns the revocations before and after the changes. */
+export function revocationsAround(changes: readonly CommittedChange[], tables: Tables): readonly [Revocations, Revocations] {
   const present = tables.revocations().value
   const revised = changes.filter(each => each.kind === 'revocation') as { before?: History; after?: History }[]
-  if (revised.length === 0) return present
+  if (revised.length === 0) return [present, present]
   const former = new Map(revised.toReversed().map(({ before, after }) => [(before ?? after)!.id, before?.revocations ?? []]))
   const replaced = new Set([...former.keys()].flatMap(id => tables.histories.get(id).value?.revocations ?? []))
-  return new Revocations([...present.all.filter(each => !replaced.has(each)), ...[...former.values()].flat()])
+  return [new Revocations([...present.all.filter(each => !replaced.has(each)), ...[...former.values()].flat()]), present]
 }
 
 /** A route decides whether its name needs a derived denial, and the strict denials of the entry `*` beat the groups of all services. */

@@ -42,7 +42,7 @@ export async function liftRevocations(
   if (callers.length === 0) throw new MeshError('bad-request', 'name the caller or the peer whose revocation is to be lifted')
   const isChosen = (service: string) => services.length === 0 || services.some(each => isSameName(each, service))
   const isNamed = (other: Caller) => callers.some(each => originKey(each) === originKey(other) && ['', other.name].includes(each.name))
-  // Earlier releases have stored a revocation as such a denial, and a saved copy of an entry may bring it back.
+  // A lift also deletes the caller's strict denials, which a file's withdrawal or a saved copy of an entry may have stored.
   const isLifted = (source: IntentionSource) => isStrictDenial(source) && !source.samenessGroup && isNamed(source)
   let calls: Call[] = []
   const compute = (view: ChangeView) => {

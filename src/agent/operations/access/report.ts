@@ -43,7 +43,7 @@ import { sharingSource, sourceWithProxies, viewerOf, partsOf } from './sharing-s
 import { accessDeciding, effectLists, effectsOfChanges, changedPeerings } from '../../mesh/sharing/effects.ts'
 import { hasProxies, proxiesOfName, proxiesOfSettings, unionOf, type Concerned } from '../../mesh/sharing/enforcing-proxies.ts'
 import { sharingView } from '../../mesh/sharing/sharing-view.ts'
-import { asEnforced, formerRevocations } from '../../mesh/sharing/enforced-changes.ts'
+import { asEnforced, revocationsAround } from '../../mesh/sharing/enforced-changes.ts'
 
 /** Maximum length of a report in a response body. */
 const maxLength = 32 * 1024
@@ -66,14 +66,14 @@ export async function reportAccess(call: AccessRequest, known?: Known): Promise<
       ?.changes?.splice(0)
       .filter(each => partitionOf(each.partition) === call.partition) ?? []
   if (!known && committed.length === 0) return undefined
-  const changes = asEnforced(committed, call.unfiltered)
+  const revocations = revocationsAround(committed, call.unfiltered)
+  const changes = asEnforced(committed, call.unfiltered, revocations)
   const of = <T>(...kinds: string[]) => changes.filter(each => kinds.includes(each.kind)) as (CommittedChange & { before?: T; after?: T })[]
   const ofChangedPeers = <T>(kind: string) =>
     of<T>(kind).map(each => withChangedPeers<T | undefined, T | undefined>(each.before, each.after))
   const intentions = ofChangedPeers<ServiceIntentions>('service-intentions')
   const exports = ofChangedPeers<ExportedServices>('exported-services')
   const imports = of<ImportedServices>('imported-services')
-  const revocations = [formerRevocations(committed, call.unfiltered), call.unfiltered.revocations().value] as const
   const consent = new ImportChange(imports, call.unfiltered.configEntries('imported-services').value, revocations)
   const peers = of<StoredPeering>('peering').flatMap(({ before, after }) => (before && !after ? before.name : []))
   const tokens = of<AclToken>('token', 'login').flatMap(({ before, after }) => (before ? { before, after } : []))

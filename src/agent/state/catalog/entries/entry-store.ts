@@ -1,4 +1,4 @@
-/** What the two writers of config entries have in common: the store, the hooks, and the lock for entries that depend on each other. */
+/** Gives `EntryWriter` and `ItemWriter` the store, the hooks, and the lock for config entries that depend on each other. */
 import { KeyedMutex } from '../../../../lib/keyed-mutex.ts'
 import { nextSlice } from '../../../../lib/time/slices.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'

@@ -14,7 +14,6 @@ import type { Revocation } from '../../../../mesh/revocation/revocation.ts'
 import { staysClosedNotes } from '../../../../mesh/access/revocation-text.ts'
 import { WrittenAccess } from '../../../../mesh/access/written-access.ts'
 import { keepClaims } from '../../../../mesh/sharing/claims.ts'
-import { asWritten } from '../../../../mesh/sharing/group-expansion.ts'
 import { configEntryName } from '../../../../mesh/validation/config-entry-check.ts'
 import { entryKey, entryLabel, type EntryName } from '../../../../mesh/validation/entry-set.ts'
 import { keepRestrictions } from '../../../../mesh/validation/restrictions.ts'
@@ -165,7 +164,7 @@ export class EntryWriter {
   /** Returns undefined if the write changes nothing. */
   #changeOf({ entry: given, isComplete }: EntryWrite): StoredChange | undefined {
     const { tables } = this.#store
-    const before = asWritten(tables.configEntry(given.kind, configEntryName(given)).value)
+    const before = this.#store.stored(given.kind, configEntryName(given))
     const kept = keepClaims(before, withStoredMarks(before, keepRestrictions(isComplete ? undefined : before, given)))
     const next = withHostSettings(kept, tables)
     if (before && isSameRecord(withZeroValues(before), withZeroValues(next))) return undefined
@@ -175,9 +174,8 @@ export class EntryWriter {
 
   /** Returns undefined if the deletion changes nothing. */
   #deletionOf({ kind, name }: EntryName): StoredChange | undefined {
-    const { tables } = this.#store
-    const before = asWritten(tables.configEntry(kind, name).value)
-    const entry = afterDeletion(kind, tables)
+    const before = this.#store.stored(kind, name)
+    const entry = afterDeletion(kind, this.#store.tables)
     return before && !(entry && isSameRecord(before, entry)) ? { kind, name, before, entry } : undefined
   }
 
@@ -215,7 +213,7 @@ export class EntryWriter {
     const seen = new Set(requested.map(entryKey))
     return requested.flatMap(({ entry }) => {
       if (entry?.kind !== 'sameness-group') return []
-      const changes = effectiveChanges(this.#store.hooks.changesForGroup?.(entry) ?? [], this.#store.tables)
+      const changes = effectiveChanges(this.#store.hooks.changesForGroup?.(entry) ?? [], this.#store)
       const twice = changes.find(each => seen.has(entryKey(each)))
       if (twice)
         throw new MeshError('conflict', `sameness-group/${entry.name} also changes ${entryLabel(twice)}; first write that group by itself`)
@@ -278,9 +276,9 @@ export class EntryWriter {
 }
 
 /** Returns the changes that differ from the stored entries. */
-function effectiveChanges(changes: readonly Change[], stored: EntryTables): StoredChange[] {
+function effectiveChanges(changes: readonly Change[], store: EntryStore): StoredChange[] {
   return changes.flatMap(({ kind, name, entry }) => {
-    const before = asWritten(stored.configEntry(kind, name).value)
+    const before = store.stored(kind, name)
     return (entry ? isSameRecord(before, entry) : !before) ? [] : { kind, name, before, entry }
   })
 }

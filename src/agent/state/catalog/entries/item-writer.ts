@@ -35,13 +35,13 @@ export interface ShareChange {
   after: ShareEntry
 }
 
-/** What a command has changed. */
+/** The config entries and revocations that a command has changed. */
 export interface Edit<C = ShareChange> {
   changes: C[]
   revocations: RevocationChanges
 }
 
-/** What a command does to the revocations. A file of `isthmus apply` uses the same operations, but neither revokes nor lifts. */
+/** The revocations that a command adds or lifts. They are ignored for a file of `isthmus apply`, which uses the same operations. */
 export interface Revision {
   revokes?: readonly Revocation[] | undefined
   lifts?: readonly Call[] | undefined

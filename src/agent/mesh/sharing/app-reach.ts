@@ -39,6 +39,6 @@ export function routeProblem(service: string, route: string | undefined, tables:
   if (route !== 'host-address' || !keepsEarlierAddress(service, tables)) return undefined
   return {
     text: `${looksLocal(service)}.`,
-    advice: `To dial it at ${secondLoopback}, repeat the share command for ${service}. For files and resources, set ${dialAddressMeta} to ${secondLoopback} in the Meta of its service-defaults. If its site is served only at the host's address, set that key to host.`,
+    advice: `To dial it at ${secondLoopback}, repeat the share command for ${service}. That needs service:write on it. For files and resources, set ${dialAddressMeta} to ${secondLoopback} in the Meta of its service-defaults. If its site is served only at the host's address, set that key to host.`,
   }
 }

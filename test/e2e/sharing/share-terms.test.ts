@@ -65,7 +65,9 @@ await t.test('a denial never lapses into access', async t => {
   t.match(await row('news'), { Access: /^expired/ }, 'denied before the expiry')
   for (const service of ['maps', 'news']) {
     await cli(`unshare ${service} --with web@east`)
-    t.match(await row(service), { Access: /\(denied/ }, 'unshare leaves the denial')
+    t.has(await row(service), { State: 'denied', Access: 'denied' }, 'unshare leaves a denial without the expired terms')
+    await write(service, {})
+    t.not((await row(service))['Access'], 'all', 'a later allow without an expiry opens nothing')
   }
 })
 

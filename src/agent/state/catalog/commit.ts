@@ -13,7 +13,8 @@ import { rememberRecord } from '../store/large-records.ts'
 import type { Tables } from './tables/tables.ts'
 import { WriteGate } from './write-gate.ts'
 
-const maxAttempts = 20
+const minAttempts = 20
+const maxRetryMs = 10_000
 /** After this many conflicts, a write runs while all other writes of this process wait. */
 const attemptsBeside = 4
 
@@ -44,15 +45,27 @@ export async function commitAt<T>(store: Store, tables: Tables, propose: () => P
   const writes = (proposal.ops ?? []).length > 0
   const done = writes && locks.isLocked(record) ? undefined : await gate.run(() => attempt(store, tables, proposal))
   if (done) return done
-  return locks.run(record, async () => {
-    for (let tried = 0; tried < maxAttempts; tried += 1) {
-      const again = () => attempt(store, tables, propose())
+  const again = () => attempt(store, tables, propose())
+  return locks.run(record, () =>
+    retryConflicts(tables, async tried => {
       while (gate.opened) await gate.opened
-      const late = await (tried < attemptsBeside ? gate.run(again) : gate.alone(again))
-      if (late) return late
-    }
-    throw new MeshError('conflict', 'the write conflicted with too many concurrent writes of the same records; try again')
-  })
+      return tried < attemptsBeside ? gate.run(again) : gate.alone(again)
+    }),
+  )
+}
+
+/**
+ * Repeats a write until it returns a result; undefined means a conflict. Locks order only the writes of one server, so a write can lose to
+ * each write that another server has queued. After `minAttempts`, it therefore continues while other writes succeed, for up to `maxRetryMs`.
+ */
+export async function retryConflicts<T>(tables: Tables, write: (tried: number) => Promise<T | undefined>): Promise<T> {
+  const endMs = performance.now() + maxRetryMs
+  for (let tried = 0, revision = 0; tried < minAttempts || (tables.revision > revision && performance.now() < endMs); tried += 1) {
+    revision = tables.revision
+    const result = await write(tried)
+    if (result !== undefined) return result
+  }
+  throw new MeshError('conflict', 'the write conflicted with too many concurrent writes of the same records; try again')
 }
 
 /**

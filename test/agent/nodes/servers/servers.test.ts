@@ -68,3 +68,17 @@ t.test('a session ends with its time to live, whichever server made it and which
   await passTime(clock, two.store, 21_000)
   await eventually(() => two.parts.tables.sessions().value.length === 0)
 })
+
+t.test('parallel writes of intentions for one service all succeed', async t => {
+  const cluster = await severalServers()
+  t.teardown(() => cluster.close())
+  const all = [await cluster.start('one'), await cluster.start('two'), await cluster.start('three')]
+  const write = async (i: number) => {
+    const url = `${all[i % 3]!.url}/v1/connect/intentions/exact?source=web-${i}&destination=api`
+    return (await fetch(url, { method: 'PUT', body: '{"Action":"allow"}' })).text()
+  }
+  const responses = await Promise.all(Array.from({ length: 90 }, (_, i) => write(i)))
+  t.strictSame(new Set(responses.map(each => each.trim())), new Set(['true']), 'no write is refused')
+  await all[0]!.parts.tables.catchUp()
+  t.equal(all[0]!.parts.tables.configEntry('service-intentions', 'api').value?.sources.length, 90, 'no write is lost')
+})

@@ -1,4 +1,5 @@
 /** Writes the config entries of one partition: whole entries (entry-writer.ts), or their items (item-writer.ts). */
+import { KeyedMutex } from '../../../../lib/keyed-mutex.ts'
 import { covers } from '../../../../mesh/revocation/revocation.ts'
 import type { ConfigEntry, ConfigEntryKind } from '../../../../mesh/config/config-entry.ts'
 import { protocolOf } from '../../../../mesh/config/protocol.ts'
@@ -6,8 +7,9 @@ import { withStandIns } from '../../../../mesh/sharing/claims.ts'
 import type { ItemKind } from '../../../../mesh/sharing/entry-items.ts'
 import { isSuspended, type Suspension } from '../../../../mesh/sharing/suspension.ts'
 import { configEntryName, normaliseConfigEntry } from '../../../../mesh/validation/config-entry-check.ts'
+import { entryKey, type EntryName } from '../../../../mesh/validation/entry-set.ts'
 import { keepRestrictions } from '../../../../mesh/validation/restrictions.ts'
-import { isSameRecord, putRecord, unchanged } from '../commit.ts'
+import { isSameRecord, putRecord, retryConflicts, unchanged } from '../commit.ts'
 import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
 import { changedTables, writeOf } from './changed-tables.ts'
@@ -28,6 +30,7 @@ export class ConfigEntries implements EntryHooks {
   readonly #entries: EntryWriter
   readonly #store: EntryStore
   readonly #tables: Tables
+  readonly #edits = new KeyedMutex()
 
   constructor(options: EntryStoreOptions) {
     this.#tables = options.tables
@@ -57,6 +60,14 @@ export class ConfigEntries implements EntryHooks {
     { isDryRun }: { isDryRun?: boolean | undefined } = {},
   ): Promise<WriteOutcome | undefined> {
     return this.#entries.writeAll(writes, deletions, isDryRun === true)
+  }
+
+  /**
+   * Runs `write`, which reads one entry and writes it with `cas`, until it returns a result. Edits of one entry run in turn, or all but one
+   * of them would conflict in each round.
+   */
+  edit<T>(entry: EntryName, write: () => Promise<T | undefined>): Promise<T> {
+    return this.#edits.run(entryKey(entry), () => retryConflicts(this.#tables, write))
   }
 
   /** Returns the changes that these writes ask for, without validating them against other entries. */

@@ -112,9 +112,9 @@ function exactGet(call: Call) {
 
 type Sources = ServiceIntentions['sources']
 
-/** Changes the sources of one destination, and returns warnings. Retries up to 10 times if another write comes in between. */
-async function edit(call: Call, destination: string, change: (sources: Sources) => Sources | undefined): Promise<string[]> {
-  for (let attempt = 0; attempt < 10; attempt += 1) {
+/** Changes the sources of one destination, and returns warnings. `change` is called again if another write comes in between. */
+function edit(call: Call, destination: string, change: (sources: Sources) => Sources | undefined): Promise<string[]> {
+  return call.agent.configEntries.edit({ kind, name: destination }, async () => {
     const before = asWritten(call.unfiltered.configEntry(kind, destination).value)
     const sources = change(before?.sources ?? [])
     if (sources === undefined) return []
@@ -124,12 +124,8 @@ async function edit(call: Call, destination: string, change: (sources: Sources) 
       sources.length === 0
         ? await call.agent.configEntries.delete(kind, destination, cas)
         : await call.agent.configEntries.write(entry, cas)
-    if (done) return droppedFieldNotes(before, sources.length === 0 ? undefined : entry)
-  }
-  throw new MeshError(
-    'unavailable',
-    `intentions of ${JSON.stringify(destination)} were changed by other clients at the same time, 10 times in a row; retry`,
-  )
+    return done ? droppedFieldNotes(before, sources.length === 0 ? undefined : entry) : undefined
+  })
 }
 
 async function exactPut(call: Call) {

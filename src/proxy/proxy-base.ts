@@ -18,6 +18,7 @@ import type { Failure } from './control/snapshot-client.ts'
 import { ConnectionRegistry, type Door } from './io/connection-set.ts'
 import { QuotaCounters } from './quotas/quota-counters.ts'
 import { quotaHandover } from './quotas/quota-handover.ts'
+import { SavedQuotas } from './quotas/saved-quotas.ts'
 import { PartnerLimits, type SharedLimits } from './quotas/partner-limits.ts'
 import { ListeningSockets, type SocketSource } from './sockets/listening-sockets.ts'
 import { ProxyMetrics } from './telemetry/metrics.ts'
@@ -143,6 +144,7 @@ export abstract class ProxyBase implements RunningProxy {
   readonly #source: SocketSource | undefined
   readonly #outlets: MetricsOutlets
   readonly #tapClient: InternalClient
+  readonly #savedQuotas: SavedQuotas | undefined
   readonly #readiness = new Readiness()
   #adminServer: AdminServer | undefined
   #serving = false
@@ -186,6 +188,7 @@ export abstract class ProxyBase implements RunningProxy {
       onAsks: asks => this.recorder.updateTaps(options.proxyId, asks?.['taps']),
       onChange: (plan, identity) => this.#applyChange(plan, identity),
     })
+    this.#savedQuotas = this.control.cache && new SavedQuotas(this.quotaCounters, this.control.cache)
   }
 
   /** Applies a plan. Resolves after the first attempt to bind each new port. */
@@ -355,6 +358,7 @@ export abstract class ProxyBase implements RunningProxy {
     this.closed = this.recorder.isProxyClosing = true
     this.control.close()
     quotaHandover.delete(this.quotaCounters)
+    this.#savedQuotas?.close()
     this.partners.close()
     this.sockets.stop()
     this.closeServers()

@@ -3,11 +3,15 @@ import { EventEmitter } from 'node:events'
 import { PassThrough } from 'node:stream'
 import { mock } from 'node:test'
 import t from 'tap'
+import { silentLogger } from '../../src/lib/log.ts'
 import type { GatewayPlan, GatewayRoute } from '../../src/mesh/plan/plan.ts'
+import { ProxyCache } from '../../src/proxy/control/cache.ts'
 import { GatewayQuotas } from '../../src/proxy/quotas/gateway-quotas.ts'
 import { quotaKeyOf, QuotaCounters } from '../../src/proxy/quotas/quota-counters.ts'
+import { SavedQuotas } from '../../src/proxy/quotas/saved-quotas.ts'
 import type { Siblings } from '../../src/proxy/sockets/siblings.ts'
 import { LimitReport } from '../../src/proxy/telemetry/limit-report.ts'
+import { temporaryDirectory } from '../support/temporary-directory.ts'
 import { until } from '../support/until.ts'
 
 t.test('a worker is charged what another one uses, until that one is gone', async t => {
@@ -123,4 +127,30 @@ t.test('one address may use all connections to the servers, until another needs 
   t.ok(admit(from('192.0.2.1')), 'another address is admitted')
   t.strictSame(evicted, [crowd.at(-1)], 'only the newest connection of the crowd is closed')
   t.notOk(admit(from('2001:db8::1')), 'the crowd cannot take the place back')
+})
+
+t.test('processes that share a cache store the lowest level of each slow bucket', async t => {
+  const cache = new ProxyCache(temporaryDirectory('quotas'), 'api', silentLogger())
+  const [hourly, other, fast] = [quotaKeyOf('web', 5 / 3600, 5), quotaKeyOf('job', 5 / 3600, 5), quotaKeyOf('web', 1, 1)]
+  const start = () => {
+    const counters = new QuotaCounters()
+    return { counters, saved: new SavedQuotas(counters, cache) }
+  }
+  const levels = () =>
+    start()
+      .counters.state()
+      .tokens.map(([[name], left]) => `${name} ${Math.floor(left)}`)
+  const [first, second] = [start(), start()]
+  first.counters.spend(hourly, 4, performance.now())
+  for (const each of [hourly, other, fast]) second.counters.spend(each, 1, performance.now())
+  t.equal(cache.loadQuotas(), undefined, 'a call writes nothing')
+  first.saved.close()
+  second.saved.close()
+  const stored = cache.loadQuotas()!
+  t.equal(stored.tokens.length, 2, 'the fast bucket is not stored')
+  t.strictSame(levels(), ['web 1', 'job 4'], 'the later write does not raise a level')
+  cache.saveQuotas({ ...stored, savedAtMs: Date.now() - 1_800_000 })
+  t.strictSame(levels(), ['web 3'], 'the buckets refill while the proxy is down')
+  cache.saveQuotas({ ...stored, savedAtMs: Date.now() + 1_800_000 })
+  t.strictSame(levels(), ['web 1', 'job 4'], 'a clock that was set back changes no level')
 })

@@ -1,6 +1,7 @@
 /**
- * Stores the last snapshot and the certificate with its key on disk, so that a restarted proxy can serve while its agent is down. Used
- * only if a cache directory is configured. The directory has mode 0700, its files 0600; a used directory that others can read is refused.
+ * Stores the last snapshot, the certificate with its key, and the levels of quotas on disk, so that a restarted proxy can serve while its
+ * agent is down. Used only if a cache directory is configured. The directory has mode 0700, its files 0600; a used directory that others
+ * can read is refused.
  *
  * Workers and the processes of a hot restart share a cache. A slower one must not bring back older rules, so it leaves a later revision alone.
  */
@@ -34,6 +35,12 @@ const SavedSet = z.object({
 /** The endpoints that have changed after the revision `since`. They update any snapshot from that revision up to their own. */
 const SavedEndpoints = SavedSet.extend({ since: z.number() })
 const SavedLeaf = z.object({ certPem: z.string(), keyPem: z.string() })
+/** The tokens that were left in each bucket, which is identified by its name, rate and burst. */
+const QuotaLevels = z.object({
+  savedAtMs: z.number(),
+  tokens: z.array(z.tuple([z.tuple([z.string(), z.number(), z.number()]), z.number()])),
+})
+type QuotaLevels = z.infer<typeof QuotaLevels>
 
 /** A snapshot with more resources takes milliseconds to write. */
 export const smallSnapshotResources = 256
@@ -237,6 +244,15 @@ export class ProxyCache {
     return this.#read('clock', text => SavedClock.parse(JSON.parse(text)))
   }
 
+  /** Returns false if the write fails. */
+  saveQuotas(levels: QuotaLevels): boolean {
+    return this.#write('quotas', withChecksum(JSON.stringify(levels)))
+  }
+
+  loadQuotas(): QuotaLevels | undefined {
+    return this.#read('quotas', text => QuotaLevels.parse(JSON.parse(text)))
+  }
+
   /** The last snapshot. Undefined if there is none or it cannot be read. */
   loadResources(): SavedResources | undefined {
     return this.#read('snapshot', text => {
@@ -268,7 +284,7 @@ export class ProxyCache {
   delete(): void {
     this.#saved = this.#unsaved = this.#identity = undefined
     try {
-      for (const what of ['snapshot', 'endpoints', 'leaf', 'clock']) rmSync(this.#path(what), { force: true })
+      for (const what of ['snapshot', 'endpoints', 'leaf', 'clock', 'quotas']) rmSync(this.#path(what), { force: true })
     } catch (error) {
       this.#logger.warn({ error: messageOf(error) }, 'cannot delete the cached key of a removed proxy')
     }

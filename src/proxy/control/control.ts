@@ -170,6 +170,10 @@ export class Control {
     metrics.gauges.leafExpirySeconds = () => (this.#leaf.identity ? (this.#leaf.identity.validBeforeMs - Date.now()) / 1000 : 0)
   }
 
+  get cache(): ProxyCache | undefined {
+    return this.#cache
+  }
+
   get plan(): Plan | undefined {
     return this.#plan
   }

@@ -25,6 +25,11 @@ export function quotaKeyOf(name: string, perSecond = 0, burst = 0): QuotaKey {
   return { key: `${perSecond} ${burst} ${name}`, terms: [name, perSecond, burst] }
 }
 
+/** True if an empty bucket takes longer to refill than a proxy takes to restart. */
+export function isSlow([, perSecond, burst]: Terms): boolean {
+  return burst > 5 * perSecond
+}
+
 /** Prefix of the counters that a hot restart leaves out, because callers open their new connections before they close the old ones. */
 export const connectionsPrefix = 'connections of '
 
@@ -38,6 +43,8 @@ interface QuotaUsage {
 
 /** No timer runs while no quota is in use, or if the proxy has no other workers. */
 export class QuotaCounters {
+  /** Called when this worker takes tokens from a slow bucket. */
+  onSlowSpend: (() => void) | undefined
   readonly #siblings: Siblings | undefined
   readonly #usages = new Map<string, QuotaUsage>()
   /** Counters to include in the next usage report to the other workers. */
@@ -71,6 +78,7 @@ export class QuotaCounters {
     const usage = this.#usageOf(quotaKey)
     usage.bucket?.charge(nowMs, amount)
     usage.spent += amount
+    if (isSlow(usage.terms)) this.onSlowSpend?.()
     this.#changed(usage)
   }
 

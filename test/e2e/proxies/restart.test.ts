@@ -3,6 +3,8 @@
 import { chmodSync } from 'node:fs'
 import { connect } from 'node:net'
 import t from 'tap'
+import { silentLogger } from '../../../src/lib/log.ts'
+import { ProxyCache } from '../../../src/proxy/control/cache.ts'
 import { call, isAlive, until, within, type ClusterProcess } from '../../support/processes.ts'
 import { startSharedHost } from '../../support/scenes/shared-host.ts'
 import { SteadyTraffic } from '../../support/steady-traffic.ts'
@@ -132,3 +134,24 @@ for (const workers of deep ? ['1', '2'] : ['1'])
     await until('the former process has ended', async () => !isAlive(former))
     t.ok((await allowedOf(20)) < 10, 'the new process grants no new burst')
   })
+
+t.test('neither a stop nor a crash refills a slow quota', async t => {
+  const host = await startSharedHost()
+  t.teardown(() => host.stop())
+  const cache = temporaryDirectory('cache')
+  const RateLimits = { InstanceLevel: { RequestsPerSecond: 0.001, RequestsMaxBurst: 2 } }
+  await host.api('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'web', Protocol: 'http', RateLimits })
+  const port = await host.register('web', 'web')
+  const start = () => host.start('--cache-dir', cache, '--drain-time', '0')
+  const status = () => until('the sidecar answers', () => call(port, '/').then(({ status }) => status < 500 && status))
+  const saved = () => new ProxyCache(cache, 'web-sidecar-proxy', silentLogger()).loadQuotas()?.tokens[0]![1]
+  const first = await start()
+  t.equal(await status(), 200, 'the first call passes')
+  await first.stop()
+  const second = await start()
+  t.equal(await status(), 200, 'the call that was left passes after a stop')
+  await until('the running proxy has stored both calls', async () => saved()! < 1)
+  await second.stop('SIGKILL')
+  await start()
+  t.equal(await status(), 429, 'no call is left after a crash')
+})

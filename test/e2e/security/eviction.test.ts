@@ -169,6 +169,16 @@ t.test('evict fails while the workload has a way back', async t => {
   t.match(await isthmus('evict nobody'), { code: 1, output: /nobody is no node/ })
 })
 
+t.test('evict fails while the enrolment file has uses left', async t => {
+  const { id, path } = await joinToken('--service news --uses 5')
+  for (const host of ['a', 'b']) await sidecar(`news-${host}`, `--join ${path} --as news --node news--${host} --port ${https}`)
+  const hasWayBack = { code: 1, output: `can join again with the join token ${id}` }
+  t.match(await isthmus('evict news--a'), hasWayBack, 'with its token')
+  const accessor = readFileSync(file(`news-b/.isthmus/enrolled-${id}/accessor`), 'utf8').trim()
+  await isthmus(`acl token delete --accessor-id ${accessor}`)
+  t.match(await isthmus(`evict ${accessor}`), hasWayBack, 'after its token was deleted')
+})
+
 t.test('a host that joined with a leaked token is named, and evicted', async t => {
   const leaked = await joinToken('--uses 5')
   const words = `agent --bind 127.0.0.1 --node stray --data-dir ${file('stray-data')} --join @${leaked.path} --http-port ${hostPort} --dns-port -1`

@@ -165,9 +165,19 @@ export class Admission {
       const nowMs = this.#options.clock.nowMs()
       const absent = members.absent(id)
       if (proof.kind === 'key') checkReturn(absent, node, nowMs)
-      const { onlyName, joinToken } =
-        proof.kind === 'key' ? absent! : { onlyName: token?.node ?? this.#proofs.onlyNameOf(request, place), joinToken: token?.id }
-      const member = Member.parse({ id, name: node, onlyName, keyDigest, joinToken, joinedAt: nowMs, changedAt: nowMs, version })
+      const admitted: Partial<Member> = token ? { onlyName: token.node, joinToken: token.id } : this.#proofs.aclFactsOf(request, place)
+      const { onlyName, joinToken, joinAccessorId } = proof.kind === 'key' ? absent! : admitted
+      const member = Member.parse({
+        id,
+        name: node,
+        onlyName,
+        keyDigest,
+        joinToken,
+        joinAccessorId,
+        joinedAt: nowMs,
+        changedAt: nowMs,
+        version,
+      })
       const { ok, revision } = await store.txn({
         compare: [unchanged(keys.member(id), absent), ...(use ? [use.compare] : [])],
         ops: [...putMember(member), { op: 'delete', key: keys.removedNode(id) }, ...(use ? [use.op] : [])],

@@ -26,6 +26,8 @@ export const Member = z.object({
   keyDigest: z.string().default(''),
   /** The id of the join token that admitted it. */
   joinToken: z.string().optional(),
+  /** The accessor of the ACL token that admitted it. */
+  joinAccessorId: z.string().optional(),
   /** When the node joined, in wall-clock ms. */
   joinedAt: z.number().default(0),
   /** Epoch and sequence number of the last report (`NodeSet`) that was written to the catalog; 0 before the first. */

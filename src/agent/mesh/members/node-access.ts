@@ -102,6 +102,12 @@ export class NodeAccess {
     return this.#listener.port?.port
   }
 
+  /** The settings by which this server admits agents without any token. */
+  get admits(): { encryptKey: boolean; anyone: boolean } {
+    const { nodePort, allowsAnyone } = this.#cluster
+    return { encryptKey: nodePort?.encryptKey !== undefined, anyone: nodePort !== undefined && allowsAnyone }
+  }
+
   start(serve: (tunnel: Duplex, origin: Origin) => void): Promise<void> {
     void this.joinTokens.recordExpiries()
     return this.#listener.start(serve)

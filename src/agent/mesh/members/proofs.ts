@@ -77,12 +77,13 @@ export class Proofs {
     return secret === undefined ? undefined : this.#checkAcl(secret, request, place)
   }
 
-  /** Returns the only name that the node may use, if the ACL token that admits it cannot write every node. Empty if any name is allowed. */
-  onlyNameOf(request: JoinRequest, { resolver }: PartitionProofs): string {
+  /** Describes the ACL token that admits the node, if any. The node is bound to its name unless that token can write every node. */
+  aclFactsOf(request: JoinRequest, { resolver }: PartitionProofs): Partial<Pick<Member, 'onlyName' | 'joinAccessorId'>> {
     const secret = this.#aclSecretOf(request)
-    if (secret === undefined) return ''
+    if (secret === undefined) return {}
     const resolved = resolver.resolve(secret)
-    return resolved instanceof MeshError || !resolved.authorizer.allowsAll('node', 'write') ? request.node : ''
+    if (resolved instanceof MeshError) return { onlyName: request.node }
+    return { onlyName: resolved.authorizer.allowsAll('node', 'write') ? '' : request.node, joinAccessorId: resolved.accessorId }
   }
 
   /** For the audit log: the credential of a request that `check` has accepted without a join token. */

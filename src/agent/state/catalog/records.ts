@@ -91,6 +91,9 @@ export interface Holder {
   service: string
   kind: 'sidecar' | 'mesh-gateway'
   accessorId: string
+  /** The join token or auth method from which the token came. It may issue another one after the token is deleted. */
+  joinTokenId?: string | undefined
+  authMethod?: string | undefined
   /** True if the proxy can restart from its cache. */
   hasCache?: boolean
   /** Set for a running process of a client-only sidecar. Such a record is deleted when the process exits. */

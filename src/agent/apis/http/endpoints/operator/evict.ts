@@ -3,10 +3,12 @@ import { MeshError } from '../../../../../lib/errors.ts'
 import { adviceFields, advise, advised, isthmus } from '../../../../../lib/text/advice.ts'
 import { shellWord } from '../../../../../lib/text/shell-word.ts'
 import type { AclToken } from '../../../../../mesh/acl/records.ts'
+import { defaultPartition } from '../../../../../mesh/names/partition-name.ts'
 import { isSameName, nameKey } from '../../../../../mesh/names/service-name.ts'
 import { evictPath, EvictRequest, type Removal } from '../../../../../wire/sharing/access-report.ts'
 import { isProxyNode, livenessCheck, proxyLivenessName } from '../../../../state/catalog/liveness-check.ts'
 import { currentActor } from '../../../../lib/actor.ts'
+import type { Member } from '../../../../mesh/members/members.ts'
 import { proxyStreams } from '../../../../mesh/traffic/confirm-change.ts'
 import { confirmRestriction } from '../../../../mesh/traffic/open-restrictions.ts'
 import { admittedBy, agentlessNodes, identitiesOf, unreachedAgents } from '../../../../operations/access/credentials.ts'
@@ -53,8 +55,8 @@ async function evict(call: Call) {
     )
   const { streams } = await proxyStreams(partsOf(call), { revision: 0, services: ['*'], meshGateways: true })
   const agentless = await agentlessNodes(call)
-  const stored = [...agent.roster.list(), ...agent.roster.absent()].flatMap(({ name: node, accessorIds = [] }) =>
-    accessorIds.map(accessorId => ({ node, accessorId })),
+  const stored = [...agent.roster.list(), ...agent.roster.absent()].flatMap(({ name: node, accessorIds = [], joinAccessorId }) =>
+    accessorIds.concat(joinAccessorId ?? []).map(accessorId => ({ node, accessorId })),
   )
   const uses: Use[] = [...agentless, ...streams, ...stored]
   // A token that a proxy had earlier may have moved to another host, so it is reported but not deleted.
@@ -100,16 +102,14 @@ async function evict(call: Call) {
   currentActor()?.changes?.splice(0)
 
   const isDeleted = (accessorId: string) => tokens.some(each => each.accessorId === accessorId)
-  const ways = await waysBack(
-    call,
-    [...uses, ...holders].filter(each => isEvicted(each.node) && !isDeleted(each.accessorId)),
-    members,
-  )
-  ways.unshift(...ofJoinedHosts)
+  const kept = [...uses, ...holders].filter(each => isEvicted(each.node) && !isDeleted(each.accessorId))
+  const evicted = holders.filter(each => isEvicted(each.node) || accessors.includes(each.accessorId))
+  const ways = [...ofJoinedHosts, ...(await waysBack(call, kept, [...tokens, ...evicted], members))]
   const stranded = streams.filter(each => isDeleted(each.accessorId) && tables.serviceOf(each.node, each.proxyId))
-  const held = holders.filter(each => isEvicted(each.node) || accessors.includes(each.accessorId)).map(each => each.service)
+  const held = evicted.map(each => each.service)
   const open = [
     ...ways,
+    ...members.map(unknownTokens),
     ...idleEnrolments(call, tokens, uses),
     ...stranded.map(({ node, service, proxyId }) => ({
       Text: `${service} stays registered with the agent on ${node}, and its proxy keeps serving without updates.`,
@@ -126,7 +126,7 @@ async function evict(call: Call) {
   )
   // The workload may still get requests: a peer sends new ones over the connections that an Envoy gateway keeps open.
   const isReached = stranded.length > 0 || (registered.length > 0 && removed.envoys.some(each => each.kind === 'mesh-gateway'))
-  const IsEnforced = report.IsEnforced && !isReached && !ways.some(each => each.isCertain)
+  const IsEnforced = report.IsEnforced && !isReached && ways.length === 0
   return json({ Removed, Access: { ...report, IsEnforced } } satisfies Removal)
 }
 
@@ -221,13 +221,12 @@ function keysOfJoinedHosts(
   { unfiltered }: Call,
   deleted: readonly AclToken[],
   nodes: readonly string[],
-): (OpenAccess & { host: string; isCertain: boolean })[] {
+): (OpenAccess & { host: string })[] {
   const hosts = [...deleted.flatMap(each => each.joinedHost ?? []), ...nodes.filter(node => isHostOfUp(unfiltered.node(node).value?.meta))]
   return [...new Set(hosts)].map(host => ({
     host,
     Text: `${host} can call partners if it has copied the keys or tokens of this cluster.`,
     Advice: 'To end it, run on the first host: isthmus replace-keys',
-    isCertain: true,
   }))
 }
 
@@ -240,42 +239,54 @@ async function recordOpenEvictions({ agent }: Call, hosts: readonly (OpenAccess 
   )
 }
 
-/** Reports the credentials with which an evicted node could return. `isCertain` is true if the node is known to have the credential. */
+/** Reports the credentials with which an evicted workload or host can get a new token or certificate. Each of them fails the eviction. */
 async function waysBack(
   call: Call,
   kept: readonly Use[],
-  members: readonly { name: string; joinToken?: string | undefined }[],
-): Promise<(OpenAccess & { isCertain: boolean })[]> {
-  const valid = kept.filter(each => each.accessorId.length === 36 && aclOf(call).tokens.read(each.accessorId).value)
-  const usable =
-    members.length > 0
-      ? (await call.agent.nodes.joinTokens.list()).filter(each => each.used < each.uses && each.expiresAt > Date.now())
-      : []
+  origins: readonly Pick<AclToken, 'joinTokenId' | 'authMethod'>[],
+  members: readonly Member[],
+): Promise<OpenAccess[]> {
+  const { tokens, logins } = aclOf(call)
+  const { joinTokens, admits } = call.agent.nodes
+  // A token of the default partition may also work in this one.
+  const tokenStores = [tokens, call.agent.partitions.get(defaultPartition)!.acl.tokens]
+  const valid = kept.filter(({ accessorId }) => tokenStores.some(each => each.read(accessorId).value))
+  const joinedWith = new Set([...origins.map(each => each.joinTokenId), ...members.map(each => each.joinToken)])
+  const usable = (await joinTokens.list()).filter(each => each.used < each.uses && !each.hasExpired && each.expiresAt > Date.now())
+  const methods = new Set(origins.flatMap(({ authMethod }) => (authMethod && logins.method(authMethod).value?.name) || []))
   return [
     ...valid.map(({ node, accessorId }) => ({
       Text: `${node} has the token ${accessorId}, and can register again with it. It was not deleted, because it has policies or roles, or no registered service uses it.`,
       ...advise('To end it', ['isthmus', 'evict', accessorId]),
-      isCertain: true,
     })),
-    ...members.flatMap(({ name, joinToken }) => [
-      ...(usable.some(each => each.id === joinToken)
-        ? [
-            {
-              Text: `${name} can join again with the join token ${joinToken}.`,
-              ...advise('To end it', ['isthmus', 'join-token', 'revoke', joinToken!]),
-              isCertain: true,
-            },
-          ]
-        : []),
-      {
-        Text: `${name} may store tokens that no service or proxy used${joinToken ? '' : ', and the key or token with which it joined'}.`,
-        ...adviceFields(
-          advised`Find those of its services with ${isthmus`acl token list`}, and evict each accessor${joinToken ? '' : '; change encrypt if it had that key'}.`,
-        ),
-        isCertain: false,
-      },
-    ]),
+    ...usable
+      .filter(each => joinedWith.has(each.id))
+      .map(({ id, services }) => ({
+        Text: `the ${services ? 'workload' : 'host'} can join again with the join token ${id}.`,
+        ...advise('To end it', ['isthmus', 'join-token', 'revoke', id]),
+      })),
+    ...Array.from(methods, name => ({
+      Text: `the workload can log in again at the auth method ${name}, while its JWT is valid.`,
+      Advice: 'To end it, exclude the workload from the binding rules of that method.',
+    })),
+    ...members
+      .filter(each => admits.encryptKey && !each.joinToken && !each.joinAccessorId)
+      .map(({ name }) => ({
+        Text: `${name} can join again with the key of "encrypt".`,
+        Advice: 'To end it, change that key on each server, and restart the server.',
+      })),
+    ...(admits.anyone ? members : []).map(({ name }) => ({
+      Text: `${name} can join again without any credential.`,
+      Advice: 'To end it, remove allow_unauthenticated_clients from each server, and restart the server.',
+    })),
   ]
+}
+
+function unknownTokens({ name }: Member): OpenAccess {
+  return {
+    Text: `${name} may store tokens that the servers have no record of.`,
+    ...adviceFields(advised`Find those of its agent and its services with ${isthmus`acl token list`}, and evict each accessor.`),
+  }
 }
 
 export const evictRoute = route('POST', evictPath, {

@@ -36,7 +36,9 @@ export function recordHolder(call: Call, proxy: RefusedProxy, process: string, h
   const { agent, origin } = call
   // A pod's cache and token are deleted with the pod.
   if (call.unfiltered.checkOf(proxy.node, podCheck.checkId)) return () => {}
-  const facts = { ...proxy, node: holdingNode(call, proxy), accessorId: heldAccessor(call) }
+  const accessorId = heldAccessor(call)
+  const { joinTokenId, authMethod } = agent.acl.tokens.read(accessorId).value ?? {}
+  const facts = { ...proxy, node: holdingNode(call, proxy), accessorId, joinTokenId, authMethod }
   const follow = (more: object, identity?: string) => agent.holders.follow({ ...facts, ...more }, () => agent.ca.leafTtlMs, identity)
   const lasting = hasCache || facts.accessorId !== '' ? follow({ hasCache }) : undefined
   const address = origin.kind === 'tcp' ? origin.address : undefined

@@ -11,6 +11,7 @@ import { accessRulesLimits, accessRulesPath, AccessRulesResponse, signedText, ty
 import { decodeResource } from '../../wire/snapshots/snapshot-reader.ts'
 import type { ProxyIdentity } from '../identity/tls.ts'
 import { selfIn } from './cluster-guard.ts'
+import { withGatewayRules } from './gateway-rules.ts'
 
 const pauseMs = 250
 
@@ -62,6 +63,7 @@ export class AccessRules {
 
 function withRules(held: Resources, { rules, digest }: AccessRulesResponse): Resources {
   const sent = rules!.resources.flatMap(each => decodeResource(each) ?? [])
+  if (rules!.gateway) return withGatewayRules(held, rules!.gateway, sent, digest)
   const jwtProviders = sent.flatMap(each => (each.kind === 'jwt-provider' ? each.name : []))
   const restrict = (self: Self) =>
     restricted(

@@ -122,7 +122,7 @@ export class Control {
       nowMs: () => this.#client.clusterClock.nowMs(),
       onRules: (resources, revision) => this.#applyRules(resources, revision),
     })
-    const followRules = () => this.#plan?.kind === 'sidecar' && this.#rules.start(this.#received)
+    const followRules = () => this.#plan && this.#rules.start(this.#received)
     this.#client = new SnapshotClient({
       agent,
       proxyId,

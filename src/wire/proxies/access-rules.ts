@@ -1,6 +1,6 @@
 /**
- * The request by which a proxy whose token is refused still follows its access rules. It proves its services with its certificates, which
- * is all that lets it serve. The response has no endpoints, routes or keys.
+ * The request by which a proxy whose token is refused still follows its access rules. It proves its identities with its certificates,
+ * which is all that lets it serve. The response has no endpoints, routes or keys.
  */
 import * as z from 'zod'
 import { Self } from '../../mesh/snapshot/snapshot.ts'
@@ -37,10 +37,13 @@ export const ServiceRules = Self.pick({
 })
 export type ServiceRules = z.infer<typeof ServiceRules>
 
+export const GatewayRules = Self.pick({ consumerExports: true, peerLimits: true })
+export type GatewayRules = z.infer<typeof GatewayRules>
+
 export const AccessRulesResponse = z.object({
   digest: z.string(),
   revision: z.number(),
-  /** Absent if the digest is that of the request. `resources` are intentions, JWT providers and roots. */
-  rules: z.object({ services: z.array(ServiceRules), resources: z.array(ResourceLine) }).optional(),
+  /** Absent if the digest is that of the request. `resources` are intentions, JWT providers, roots and, for a mesh gateway, guests. */
+  rules: z.object({ services: z.array(ServiceRules), gateway: GatewayRules.optional(), resources: z.array(ResourceLine) }).optional(),
 })
 export type AccessRulesResponse = z.infer<typeof AccessRulesResponse>

@@ -1,15 +1,20 @@
 // Revocations reach, or else name, the holders that the catalog does not show. A server, a client agent and the proxies run in this process.
-import { sign, X509Certificate } from 'node:crypto'
+import { generateKeyPairSync, randomBytes, sign, X509Certificate } from 'node:crypto'
+import { once } from 'node:events'
+import { get } from 'node:https'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import t from 'tap'
 import { startAgent, startSidecar } from '../../../src/index.ts'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { clientOnlyId } from '../../../src/mesh/catalog/client-only.ts'
+import { ProxyCache } from '../../../src/proxy/control/cache.ts'
+import { startGateway } from '../../../src/proxy/mesh-gateway.ts'
 import { startTerminatingGateway } from '../../../src/proxy/terminating-gateway.ts'
 import { signedText } from '../../../src/wire/proxies/access-rules.ts'
 import { isthmus } from '../../cli/harness.ts'
 import { freePorts } from '../../support/free-ports.ts'
+import { issue, type Issued } from '../../support/partner-pki.ts'
 import { startApp } from '../../support/scenes/one-cluster.ts'
 import { call, until } from '../../support/processes.ts'
 import { temporaryDirectory } from '../../support/temporary-directory.ts'
@@ -17,7 +22,7 @@ import { temporaryDirectory } from '../../support/temporary-directory.ts'
 const root = '11111111-2222-3333-4444-555555555555'
 const dir = temporaryDirectory('holders')
 const logger = silentLogger()
-const ports = await freePorts(30)
+const ports = await freePorts(40)
 const app = await startApp()
 t.teardown(() => app.close().closeAllConnections())
 
@@ -30,7 +35,12 @@ async function agent(name: string, more: object, server?: number) {
   return { http, url: `http://127.0.0.1:${http}`, close: () => running.close() }
 }
 
-const server = await agent('server', { acl: { enabled: true, default_policy: 'deny', tokens: { initial_management: root } } }, ports.pop())
+const [encrypt, nodePort] = [randomBytes(32).toString('base64'), ports.pop()]
+const server = await agent(
+  'server',
+  { encrypt, acl: { enabled: true, default_policy: 'deny', tokens: { initial_management: root } } },
+  nodePort,
+)
 type At = typeof server
 const cli = (words: string) => isthmus(words.split(' '), { env: { ISTHMUS_HTTP_ADDR: server.url, ISTHMUS_HTTP_TOKEN: root } })
 const tokenOf = async (name: string) => JSON.parse((await cli(`acl token create --service-identity ${name} --format json`)).stdout)
@@ -60,6 +70,12 @@ async function isAuthorized(Target: string, leaf: { ServiceURI: string; SerialNu
   const body = { Target, ClientCertURI: leaf.ServiceURI, ClientCertSerial: leaf.SerialNumber }
   const { text } = await call(server.http, `/v1/agent/connect/authorize?partition=${partition}&token=${root}`, { method: 'POST', body })
   return JSON.parse(text).Authorized
+}
+
+/** Asks for access rules without a token, and returns the status. */
+async function rulesStatus(certPem: string, key: string, atMs = Date.now()): Promise<number> {
+  const proofs = [{ certPem, signature: sign('sha256', signedText(atMs), key).toString('base64') }]
+  return (await put(server, 'internal/isthmus/access-rules', { atMs, proofs, digest: '' }, '')).status
 }
 
 await put(server, 'config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
@@ -149,10 +165,7 @@ t.test('access rules are sent only for a fresh signature with a valid certificat
   const { AccessorID, SecretID } = await tokenOf('vault')
   const leafOf = async (token: string) => JSON.parse((await call(server.http, `/v1/agent/connect/ca/leaf/vault?token=${token}`)).text)
   const [own, other] = [await leafOf(SecretID), await leafOf(root)]
-  const status = async ({ certPem = own.CertPEM, key = own.PrivateKeyPEM, atMs = Date.now() } = {}) => {
-    const proofs = [{ certPem, signature: sign('sha256', signedText(atMs), key).toString('base64') }]
-    return (await put(server, 'internal/isthmus/access-rules', { atMs, proofs, digest: '' }, '')).status
-  }
+  const status = ({ certPem = own.CertPEM, key = own.PrivateKeyPEM, atMs = Date.now() } = {}) => rulesStatus(certPem, key, atMs)
   const altered = Buffer.from(new X509Certificate(own.CertPEM).raw.toString('latin1').replace('vault', 'other'), 'latin1')
   t.equal(await status(), 200, 'a valid proof')
   t.equal(await status({ key: other.PrivateKeyPEM }), 403, 'another key')
@@ -176,4 +189,68 @@ t.test('a terminating gateway applies a denial after its token is deleted', asyn
   await cli(`acl token delete --accessor-id ${AccessorID}`)
   await cli('intention create --deny --replace shop legacy')
   await t.resolves(until('the call is denied', async () => (await web.status()) === 403))
+})
+
+t.test('evict fails for a host that can join again without a join token', async t => {
+  const evict = async (name: string, more: object, flags = '') => {
+    await agent(name, { server: false, encrypt, retry_join: [`127.0.0.1:${nodePort}`], ...more })
+    return cli(`evict ${name}${flags}`)
+  }
+  t.match(await evict('keyed', {}), { code: 1, stderr: 'keyed can join again with the key of "encrypt"' }, 'the shared key')
+  await cli('partition create --name team')
+  await cli('acl policy create --name nodes --rules partition"team"{node_prefix""{policy="write"}}')
+  const { AccessorID, SecretID } = JSON.parse((await cli('acl token create --policy-name nodes --format json')).stdout)
+  const evicted = await evict('teamed', { partition: 'team', acl: { tokens: { agent: SecretID } } }, ' --partition team')
+  t.match(evicted, { code: 1, stderr: `teamed has the token ${AccessorID}` }, 'an ACL token, here of the default partition')
+})
+
+t.test('evict fails for a workload that can log in again', async t => {
+  const { publicKey, privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048 })
+  const Config = { JWTValidationPubKeys: [publicKey.export({ type: 'spki', format: 'pem' })], BoundAudiences: ['mesh'] }
+  await put(server, 'acl/auth-method', { Name: 'ci', Type: 'jwt', Config })
+  await put(server, 'acl/binding-rule', { AuthMethod: 'ci', BindType: 'service', BindName: 'build' })
+  const claims = { aud: 'mesh', exp: Math.floor(Date.now() / 1000) + 3600 }
+  const signed = [{ alg: 'RS256' }, claims].map(each => Buffer.from(JSON.stringify(each)).toString('base64url')).join('.')
+  const BearerToken = `${signed}.${sign('sha256', Buffer.from(signed), privateKey).toString('base64url')}`
+  const { text } = await call(server.http, '/v1/acl/login', { method: 'POST', body: { AuthMethod: 'ci', BearerToken } })
+  t.match(await cli(`evict ${JSON.parse(text).AccessorID}`), { code: 1, stderr: 'can log in again at the auth method ci' })
+})
+
+t.test("a mesh gateway applies the removal of a guest's key after its token is deleted, until it is evicted", async t => {
+  const [kept, leaked, added] = [issue('kept'), issue('leaked'), issue('added')]
+  const setKeys = (...keys: Issued[]) =>
+    put(server, 'isthmus/guests/acme', { Callers: [{ Name: 'billing', Certificates: keys.map(each => each.cert) }] })
+  const [port, cacheDir, { AccessorID, SecretID: token }] = [ports.pop()!, join(dir, 'gateway'), await tokenOf('mesh-gateway')]
+  const status = async ({ cert, key }: Issued) => {
+    const servername = 'orders--acme.partners.example'
+    const sent = get({
+      host: '127.0.0.1',
+      port,
+      servername,
+      headers: { host: servername },
+      cert,
+      key,
+      rejectUnauthorized: false,
+      agent: false,
+    })
+    return (await once(sent, 'response'))[0].resume().statusCode
+  }
+  await (await register(server, 'orders')).start()
+  await put(server, 'config', { Kind: 'mesh', Guests: { Domain: 'partners.example' } })
+  await put(server, 'agent/service/register', { Kind: 'mesh-gateway', Name: 'mesh-gateway', Address: '127.0.0.1', Port: port })
+  const gateway = await startGateway({ proxyId: 'mesh-gateway', agent: { url: server.url, token }, cacheDir, logger })
+  t.teardown(() => gateway.close())
+  await setKeys(kept, leaked)
+  await cli('share orders --with billing@acme')
+  await until('the guest calls', async () => (await status(leaked)) === 200)
+  await cli(`acl token delete --accessor-id ${AccessorID}`)
+  await setKeys(kept, added)
+  await until('the removed key is refused', async () => (await status(leaked)) === 403)
+  t.equal(await status(kept), 200, 'the remaining key works')
+  t.equal(await status(added), 403, 'a new key is not accepted')
+
+  const { certPem, keyPem } = new ProxyCache(cacheDir, 'mesh-gateway', logger).loadLeaf()!
+  t.equal(await rulesStatus(certPem, keyPem), 200, 'the certificate of the gateway gets the rules')
+  await cli(`evict ${AccessorID}`)
+  t.equal(await rulesStatus(certPem, keyPem), 403, 'it gets none after the eviction')
 })

@@ -91,6 +91,21 @@ export function addGatewayFor(
   builder.add('self', instance.service.id, { ...gatewaySelf(instance, builder, context), ...(consumerExports && { consumerExports }) })
 }
 
+/** Adds the resources that decide who may call through any gateway of the partition, and returns the settings that do. */
+export function addGatewayRules(builder: SnapshotBuilder, context: SnapshotContext): Pick<Self, 'consumerExports' | 'peerLimits'> {
+  const { tables } = context
+  localRoots(builder, context)
+  const servesGuests = guestSettingsOf(builder, context).guests !== undefined
+  const livePeers = builder.read(tables.peerings()).flatMap(peering => {
+    if (!peering.guest) rootsOfPeer(peering.name, builder, context)
+    else if (servesGuests) addGuest(peering.name, builder, context)
+    return !peering.guest && isLive(peering) ? peering.name : []
+  })
+  for (const name of exportableNames(builder, context)) addCalledName(name, builder, context)
+  const peerLimits = builder.read(tables.configEntry('mesh', 'mesh'))?.peerLimits
+  return { consumerExports: gatewayExports(livePeers, builder, context), peerLimits }
+}
+
 function gatewaySelf(instance: CheckServiceNode, builder: SnapshotBuilder, context: SnapshotContext): Self {
   const { service } = instance
   const metrics = metricsSettings(

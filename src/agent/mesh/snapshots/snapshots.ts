@@ -8,11 +8,12 @@ import type { Resource, SnapshotLine } from '../../../mesh/snapshot/snapshot.ts'
 import type { Located, PodCall } from '../../../mesh/explain/why-kubernetes.ts'
 import type { WhyScene } from '../../../mesh/explain/why-scene.ts'
 import type { Question } from '../../../mesh/explain/why.ts'
+import type { GatewayRules } from '../../../wire/proxies/access-rules.ts'
 import type { NameChange } from '../../../wire/snapshots/name-subscriptions.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import type { Reading } from '../../state/catalog/tables/topics.ts'
 import { addEdgeGateway } from './edge-gateway.ts'
-import { addGateway } from './gateway.ts'
+import { addGateway, addGatewayRules } from './gateway.ts'
 import { MissingRules } from './missing-rules.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 import { SnapshotStream } from './snapshot-stream.ts'
@@ -95,6 +96,13 @@ export class Snapshots {
     const builder = new SnapshotBuilder()
     addSidecar(clientOnlyInstance(service, new SnapshotBuilder(), this.#context), builder, this.#context)
     return builder.finish()
+  }
+
+  /** The resources and settings that decide who may call through a mesh gateway. */
+  ofMeshGateway(): Reading<Resource[]> & { rules: GatewayRules } {
+    const builder = new SnapshotBuilder()
+    const rules = addGatewayRules(builder, this.#context)
+    return { ...builder.finish(), rules }
   }
 
   /** If this proxy is a terminating gateway that links the service, returns the service's registered spelling; otherwise undefined. */

@@ -1,4 +1,4 @@
-/** Serves the access rules of a service to a holder of its certificate, without a token (wire/proxies/access-rules.ts). */
+/** Serves the access rules of a service or a mesh gateway to a holder of its certificate, without a token (wire/proxies/access-rules.ts). */
 import { hash, verify, X509Certificate } from 'node:crypto'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { isTrustedChain } from '../../../../../lib/tls/certificate-chain.ts'
@@ -20,11 +20,11 @@ import { json } from '../../reply.ts'
 import { type Call, route } from '../../route.ts'
 
 const maxChain = 8
-const kinds = new Set(['intentions', 'jwt-provider', 'roots'])
+const kinds = new Set(['intentions', 'jwt-provider', 'roots', 'guest'])
 const unproven = () =>
-  new MeshError('permission-denied', 'Permission denied: the request is not signed with a valid certificate of a service')
+  new MeshError('permission-denied', 'Permission denied: the request is not signed with a valid certificate of a proxy')
 
-/** Throws unless the proof is signed with a current certificate of a local service. */
+/** Throws unless the proof is signed with a current certificate of a local service or mesh gateway. */
 function provenBy({ certPem, signature }: AccessRulesRequest['proofs'][number], atMs: number, { agent: { ca } }: Call) {
   const roots = ca.roots().value.roots.map(each => new X509Certificate(each.rootCert))
   try {
@@ -33,7 +33,8 @@ function provenBy({ certPem, signature }: AccessRulesRequest['proofs'][number], 
       .map(pem => new X509Certificate(pem))
     const { subjectAltName = '', publicKey, serialNumber } = chain[0]!
     const id = parseSpiffeId(/^(?:[^"]*, )?URI:([^\s",]+)$/.exec(subjectAltName)?.[1] ?? '')
-    const isLocal = id?.kind === 'service' && id.trustDomain === ca.trustDomain && isTrustedChain(chain, roots, Date.now())
+    const isProxy = id?.kind === 'service' || id?.kind === 'mesh-gateway'
+    const isLocal = isProxy && id.trustDomain === ca.trustDomain && isTrustedChain(chain, roots, Date.now())
     if (isLocal && verify('sha256', signedText(atMs), publicKey, Buffer.from(signature, 'base64'))) return { ...id, serialNumber }
   } catch {
     // A malformed certificate or signature proves nothing.
@@ -54,12 +55,15 @@ async function accessRules(call: Call) {
   const read = () => {
     if (proven.some(each => each.partition !== partition || isRevoked(tables.revoked().value, each.serialNumber, partition)))
       throw unproven()
-    const readings = Array.from(new Set(proven.map(each => each.service)), each => snapshots.ofService(each))
+    const ofGateway = proven[0]!.kind === 'mesh-gateway' ? snapshots.ofMeshGateway() : undefined
+    const names = new Set(proven.flatMap(each => (each.kind === 'service' ? each.service : [])))
+    const readings = ofGateway ? [ofGateway] : Array.from(names, each => snapshots.ofService(each))
+    const gateway = ofGateway?.rules
     const all = readings.flatMap(each => each.value)
     const services = all.flatMap(each => (each.kind === 'self' ? ServiceRules.parse(each.value) : []))
     const resources = [...new Map(all.filter(each => kinds.has(each.kind)).map(each => [resourceKey(each), each])).values()]
-    const digest = hash('sha256', JSON.stringify([services, resources.map(each => each.version)]))
-    const response = { digest, revision: tables.revision, ...(digest !== request.digest && { rules: { services, resources } }) }
+    const digest = hash('sha256', JSON.stringify([services, gateway, resources.map(each => [each.name, each.version])]))
+    const response = { digest, revision: tables.revision, ...(digest !== request.digest && { rules: { services, gateway, resources } }) }
     return { response, topics: readings.flatMap(each => each.topics) }
   }
   const { response, topics } = read()
@@ -68,7 +72,7 @@ async function accessRules(call: Call) {
 }
 
 export const accessRulesRoute = route('PUT', accessRulesPath, {
-  needs: needsNothing('the request is signed with the certificate of the service'),
+  needs: needsNothing('the request is signed with the certificate of the proxy'),
   body: 'bytes',
   bodyLimit: accessRulesLimits.bytes,
   takes: ['proxy-node'],

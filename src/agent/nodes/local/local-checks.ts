@@ -20,6 +20,9 @@ const retryMs = 5000
 /** With `keepsReports`, a TTL update is acknowledged when the catalog has it, or at the latest after this time. */
 const reportWaitMs = 2000
 
+const idleOutput =
+  'This check does not run: it came from a backup or other data, or enable_script_checks is off. Register it again, or define it in a configuration file.'
+
 interface LocalCheck extends CheckEntry {
   retry?: Timer
   dirty: boolean
@@ -69,12 +72,14 @@ export class LocalChecks extends CheckSet<LocalCheck> {
     return this.#runsApiPrograms
   }
 
-  /** Warns of script checks that may not run here. They keep their last status, whether or not their services work. */
+  /** Warns of script checks that may not run here. A passing one gets the status `warning`, because `critical` would stop its calls. */
   warnOfIdlePrograms(): void {
-    const idle = [...this.entries].filter(([, local]) => isScriptCheck(local.definition ?? {}) && !this.#mayRun(local)).map(([id]) => id)
+    const idle = [...this.entries].filter(([, local]) => isScriptCheck(local.definition ?? {}) && !this.#mayRun(local))
+    for (const [, local] of idle)
+      if (this.setOutcome(local, local.check.status === 'critical' ? 'critical' : 'warning', idleOutput)) this.publish(local)
     if (idle.length === 0) return
     this.#options.logger.warn(
-      { checks: idle },
+      { checks: idle.map(([id]) => id) },
       'these checks run a program and do not run here: they came from a backup or other data, or enable_script_checks is off; register them again, or define them in a configuration file',
     )
   }

@@ -112,6 +112,7 @@ export async function wireClient(given: AgentConfig, settings: JoinSettings, opt
       acl.reload(next.acl)
       await files.apply(next)
       facts.nodeMeta = next.nodeMeta
+      facts.unenforcedKeys = next.unenforcedKeys
       const notes = warnOfRestartSettings(given, next, logger)
       // With new tokens, the server may accept registrations that it refused before.
       reporter.changed()

@@ -22,7 +22,7 @@ import { hasClusterKey, hasOwnData, judgeDataOf, judgeStoreOf } from './own-data
 import { FileConfig, type AgentSettings } from './schema.ts'
 import { resolveConfig, type AgentConfig, type ResolvedConfig } from './resolve.ts'
 import { tlsKeyHint } from './tls-settings.ts'
-import { checkUnenforcedKeys } from './unenforced-keys.ts'
+import { checkUnenforcedKeys, unenforcedKeys } from './unenforced-keys.ts'
 import { UnservedConfig } from './unserved.ts'
 import { asksNothing, newerFeatureProblem } from '../../mesh/config/newer-features.ts'
 
@@ -77,6 +77,7 @@ export function loadConfig(sources: ConfigSources, network: HostNetwork = readHo
   return {
     ...settled,
     hasAclBlock,
+    unenforcedKeys: unenforcedKeys(unserved),
     join: join && withFiles(join, file.dataDir),
     asSecure: () => loadConfig({ ...sources, flags: { ...sources.flags, secure: true } }, network),
     warnings: [...warnings, ...settled.warnings],

@@ -28,6 +28,7 @@ const reloaded = new Set<keyof AgentConfig>([
   // Not settings.
   'asSecure',
   'hasAclBlock',
+  'unenforcedKeys',
 ])
 
 /** Settings whose names in the files differ from those of `AgentConfig`. */

@@ -1,6 +1,7 @@
 /**
  * Derives the agent's effective configuration from the parsed settings: host-dependent defaults, listener addresses, and rules across keys.
  */
+import type { Unenforced } from '../../mesh/config/entry-problems.ts'
 import { isLoopbackHost } from '../../lib/net/address.ts'
 import { hostname } from 'node:os'
 import { MeshError } from '../../lib/errors.ts'
@@ -86,11 +87,13 @@ export interface AgentConfig extends Omit<
   hasAclBlock: boolean
   /** Returns this configuration with `secure = true`. A server learns only from its store whether that applies. */
   asSecure: () => AgentConfig
+  /** The keys that restrict access in Consul, and have no effect here. */
+  unenforcedKeys: Unenforced[]
   /** Warnings for the operator, about settings without effect and choices that the agent made. */
   warnings: string[]
 }
 
-export type ResolvedConfig = Omit<AgentConfig, 'asSecure' | 'hasAclBlock'>
+export type ResolvedConfig = Omit<AgentConfig, 'asSecure' | 'hasAclBlock' | 'unenforcedKeys'>
 
 export function resolveConfig(
   given: FileConfig,

@@ -12,11 +12,11 @@ export const statusPath = '/v1/isthmus/status'
 
 export type StatusProblem = TrafficView['Problems'][number]
 
-/** A GET returns a list of `AgentProblem`: the warnings that only the asked agent knows. */
+/** A GET returns a list of `AgentProblem`: the problems that only the asked agent knows. The default severity is `warning`. */
 export const agentProblemsPath = '/v1/isthmus/agent-problems'
 /** A POST makes the asked agent call its webhooks, and returns an `AgentProblem` for each that fails. */
 export const notifyTestPath = '/v1/isthmus/notify-test'
-export type AgentProblem = Pick<StatusProblem, 'Text' | 'Advice' | 'Commands'>
+export type AgentProblem = Pick<StatusProblem, 'Text' | 'Advice' | 'Commands'> & Partial<Pick<StatusProblem, 'Severity'>>
 
 interface Called {
   /** The last successful call in RFC 3339, up to two minutes early. Empty if none is recorded. */

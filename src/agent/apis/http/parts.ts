@@ -1,4 +1,5 @@
 /** The parts of an agent that the HTTP server uses. server-agent.ts and client-agent.ts create and close them. */
+import type { Unenforced } from '../../../mesh/config/entry-problems.ts'
 import type { HostPort } from '../../../lib/net/address.ts'
 import type { ServerNames } from '../../../wire/cluster/join-token.ts'
 import type { LogTap } from '../../../lib/log.ts'
@@ -68,6 +69,8 @@ export interface AgentFacts {
   startedAt: string
   /** Started with --dev: all JSON responses are indented. */
   dev: boolean
+  /** The keys of the configuration that restrict access in Consul, and have no effect here. */
+  unenforcedKeys: Unenforced[]
 }
 
 /** Actions on the whole agent that clients can request. */

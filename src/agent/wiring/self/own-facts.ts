@@ -27,6 +27,7 @@ export function factsOf(config: AgentConfig, node: Node, grpcTlsPort: number | u
     peeringEnabled: config.peering.enabled,
     startedAt: new Date(clock.nowMs()).toISOString(),
     dev: config.dev,
+    unenforcedKeys: config.unenforcedKeys,
   }
 }
 

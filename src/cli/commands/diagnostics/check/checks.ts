@@ -53,7 +53,7 @@ export async function* runChecks(client: AgentClient, context: CliContext): Asyn
     [
       ok(`${client.address} responds, in the cluster ${summary.datacenter}`),
       ...partly,
-      ...(await agentWarnings(client)),
+      ...(await agentProblems(client)),
       ...(await checkNode(client)),
       ...local.problems.map(({ Severity, Text, Advice }) => (Severity === 'critical' ? failed : warning)(Text, Advice)),
       ...causes.take('agent'),
@@ -108,9 +108,9 @@ function orElse(results: Result[], text: string): Result[] {
 }
 
 /** Reports nothing if the token lacks `agent:read`. */
-async function agentWarnings(client: AgentClient): Promise<Result[]> {
+async function agentProblems(client: AgentClient): Promise<Result[]> {
   const problems = await client.json('GET', agentProblemsPath).catch(() => [])
-  return problems.map(each => warning(each.Text, adviceOf(each)))
+  return problems.map(each => (each.Severity === 'critical' ? failed : warning)(each.Text, adviceOf(each)))
 }
 
 /** Printed as ok, because isthmus avoids the crash, and a warning would fail `--strict`. */

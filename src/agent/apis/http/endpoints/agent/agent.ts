@@ -164,7 +164,12 @@ async function problems({ agent }: LocalCall) {
   // The webhooks of a server are among the cluster's problems.
   const ofHooks = agent.config.isServer ? [] : hookProblems(agent.notifier.failures)
   const problem = await dnsProblem(agent)
-  return json(problem ? [problem, ...ofHooks] : ofHooks)
+  const ofKeys = agent.config.unenforcedKeys.map(({ text, advice }): AgentProblem => ({
+    Severity: 'critical',
+    Text: `in the agent's configuration, ${text}`,
+    Advice: advice,
+  }))
+  return json([...ofKeys, ...(problem ? [problem] : []), ...ofHooks])
 }
 
 function hookProblems(failures: readonly HookFailure[]): AgentProblem[] {

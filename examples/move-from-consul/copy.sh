@@ -17,6 +17,13 @@ if self=$(old 'acl/token/self' 2> /dev/null); then
     { echo 'OLD_TOKEN lacks the policy global-management, so the copy would be incomplete: use a management token' >&2; exit 1; }
 fi
 
+unsafe=$(old config/jwt-provider | jq -r '[.[] | select((.Audiences | length) == 0 and .Meta["isthmus-any-audience"] != "true").Name] | join(", ")')
+[ -z "$unsafe" ] || {
+  echo "Nothing was copied. These jwt-providers have no Audiences, so they accept tokens that were made for other apps: $unsafe." >&2
+  echo 'In the old cluster, give each its Audiences, or accept any with Meta { isthmus-any-audience = "true" }.' >&2
+  exit 1
+}
+
 consul kv export -http-addr="$OLD" -token="$OLD_TOKEN" | isthmus kv import -
 # Consul has no revocations, so on the way back, those of isthmus are written as denials.
 saved=$(mktemp -d)

@@ -31,6 +31,7 @@ entries:
     Services: [{ Name: api, Consumers: [{ Peer: east }] }]
   - Kind: jwt-provider
     Name: idp
+    Meta: { isthmus-any-audience: 'true' }
     JSONWebKeySet: { Local: { JWKS: e30= } }
   - Kind: service-intentions
     Name: api

@@ -195,7 +195,12 @@ t.test('whatif lists the requests of clients that begin or stop working', async 
 
 t.test('the tokens that a rule asks for count in both', async t => {
   const key = signingKey('one')
-  await scene.write({ Kind: 'jwt-provider', Name: 'login', JSONWebKeySet: { Local: { JWKS: btoa(keySet(key)) } } })
+  await scene.write({
+    Kind: 'jwt-provider',
+    Name: 'login',
+    Meta: { 'isthmus-any-audience': 'true' },
+    JSONWebKeySet: { Local: { JWKS: btoa(keySet(key)) } },
+  })
   const JWT = { Providers: [{ Name: 'login', VerifyClaims: [{ Path: ['role'], Value: 'admin' }] }] }
   const open = { Kind: 'http-route', Name: 'in', Parents, Hostnames: ['in.test'], Rules: [rule('/', 'web')] }
   const guarded = { ...open, Rules: [...open.Rules, rule('/admin', 'web', { Filters: { JWT } })] }

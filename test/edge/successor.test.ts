@@ -110,7 +110,13 @@ t.test('successors wait for the keys of tokens, which their predecessors still h
   await once(app, 'listening')
   const [port, health, Port] = (await freePorts(3)) as [number, number, number]
   const JWT = { Providers: [{ Name: 'login' }] }
-  await write({ Kind: 'jwt-provider', Name: 'login', Issuer: 'me', JSONWebKeySet: { Remote: { URI: keys.uri } } })
+  await write({
+    Kind: 'jwt-provider',
+    Name: 'login',
+    Meta: { 'isthmus-any-audience': 'true' },
+    Issuer: 'me',
+    JSONWebKeySet: { Remote: { URI: keys.uri } },
+  })
   await write({ Kind: 'service-defaults', Name: 'shop', Protocol: 'http' })
   await write({ Kind: 'service-intentions', Name: 'shop', JWT, Sources: [{ Name: 'door', Action: 'allow' }] })
   await write({ Kind: 'api-gateway', Name: 'door', Listeners: [{ Name: 'l', Port: port, Protocol: 'http', Default: { JWT } }] })

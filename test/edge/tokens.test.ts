@@ -16,6 +16,7 @@ const needs = (claim?: string, Value?: string) => ({
 const provider = (URI: string) => ({
   Kind: 'jwt-provider',
   Name: 'login',
+  Meta: { 'isthmus-any-audience': 'true' },
   Issuer: 'me',
   ClockSkewSeconds: 1,
   Forwarding: { HeaderName: 'x-claims' },

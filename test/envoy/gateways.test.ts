@@ -80,6 +80,7 @@ t.test('an API gateway answers as ours does', { skip }, async t => {
     {
       Kind: 'jwt-provider',
       Name: 'login',
+      Meta: { 'isthmus-any-audience': 'true' },
       Issuer: 'me',
       JSONWebKeySet: { Local: { JWKS: Buffer.from(keySet(key)).toString('base64') } },
       Forwarding: { HeaderName: 'x-claims' },

@@ -198,6 +198,7 @@ t.test('Envoys and our proxies call each other', { skip }, async t => {
     await inEast({
       Kind: 'jwt-provider',
       Name: 'login',
+      Meta: { 'isthmus-any-audience': 'true' },
       Issuer: 'me',
       JSONWebKeySet: { Remote: { URI } },
       Forwarding: { HeaderName: 'x-claims' },

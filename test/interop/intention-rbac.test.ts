@@ -53,7 +53,13 @@ t.test('a real Consul gives its Envoy the same rules', { skip }, async t => {
     'base64',
   )
   await put({ Kind: 'service-defaults', Name: 'api', Protocol: 'http' })
-  await put({ Kind: 'jwt-provider', Name: 'okta', Issuer: issuer, JSONWebKeySet: { Local: { JWKS: jwks } } })
+  await put({
+    Kind: 'jwt-provider',
+    Name: 'okta',
+    Meta: { 'isthmus-any-audience': 'true' },
+    Issuer: issuer,
+    JSONWebKeySet: { Local: { JWKS: jwks } },
+  })
   await consul.api('PUT', '/v1/agent/service/register', { Name: 'api', Port: 9, Address, Connect: { SidecarService: { Address } } })
   const { TrustDomain: trustDomain } = (await consul.api('GET', '/v1/connect/ca/roots')).json as { TrustDomain: string }
   const envoy = await EnvoyProcess.start(consul, 'api', ['-sidecar-for', 'api'], async () => {

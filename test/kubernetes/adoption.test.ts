@@ -120,7 +120,12 @@ t.test('a suggested resource combines with the intentions of commands', async t 
   const api = await join('api')
   for (const caller of ['web', 'banned']) await api.calledBy(caller)
   const entries = [
-    { Kind: 'jwt-provider', Name: 'sso', JSONWebKeySet: { Remote: { URI: 'https://127.0.0.1:1/keys' } } },
+    {
+      Kind: 'jwt-provider',
+      Name: 'sso',
+      Meta: { 'isthmus-any-audience': 'true' },
+      JSONWebKeySet: { Remote: { URI: 'https://127.0.0.1:1/keys' } },
+    },
     { Kind: 'service-defaults', Name: 'api', Protocol: 'http' },
     { Kind: 'service-intentions', Name: 'api', JWT: { Providers: [{ Name: 'sso' }] }, Sources: [{ Name: 'banned', Action: 'deny' }] },
   ]

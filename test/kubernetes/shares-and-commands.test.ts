@@ -174,7 +174,7 @@ t.test('unshare --peer also removes the last source of a resource that requires 
   const jwks = Buffer.from(
     JSON.stringify({ keys: [generateKeyPairSync('ec', { namedCurve: 'P-256' }).publicKey.export({ format: 'jwk' })] }),
   )
-  await apply('isthmus', 'jwtproviders/login', { jsonWebKeySet: { local: { jwks: jwks.toString('base64') } } })
+  await apply('isthmus', 'jwtproviders/login', { audiences: ['api'], jsonWebKeySet: { local: { jwks: jwks.toString('base64') } } })
   await apply('isthmus', 'servicedefaults/api', { protocol: 'http' })
   const spec = { ...intentions({ name: 'web', peer: 'west', action: 'allow' }), jwt: { providers: [{ name: 'login' }] } }
   t.match(await apply('isthmus', 'serviceintentions/api', spec), /^True/)

@@ -8,6 +8,7 @@ const signed = `${encoded({ alg: 'HS256' }, 'base64url')}.${encoded({ iss: 'logi
 export const loginProvider = {
   Kind: 'jwt-provider',
   Name: 'login',
+  Meta: { 'isthmus-any-audience': 'true' },
   Issuer: 'login',
   JSONWebKeySet: { Local: { JWKS: encoded({ keys: [{ kty: 'oct', k: key.toString('base64url') }] }, 'base64') } },
 }

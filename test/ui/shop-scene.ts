@@ -28,7 +28,12 @@ export const paymentIntentions = {
 const entries = [
   { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } },
   { Kind: 'mesh', Peering: { PeerThroughMeshGateways: false } },
-  { Kind: 'jwt-provider', Name: 'login', JSONWebKeySet: { Local: { JWKS: btoa('{"keys":[]}') } } },
+  {
+    Kind: 'jwt-provider',
+    Name: 'login',
+    Meta: { 'isthmus-any-audience': 'true' },
+    JSONWebKeySet: { Local: { JWKS: btoa('{"keys":[]}') } },
+  },
   paymentIntentions,
   { Kind: 'service-intentions', Name: 'ledger', Sources: [{ Name: 'payments', Action: 'allow' }] },
   {

@@ -18,6 +18,7 @@ import { keyOf, type CustomResource } from '../api/objects.ts'
 import { entryKinds, sharingKinds, type ResourceKind } from '../resources/kinds.ts'
 import { entryNameNotes } from '../resources/name-notes.ts'
 import { entryName, entryOf } from '../resources/specs.ts'
+import { anyAudienceMeta } from '../../mesh/config/jwt-provider.ts'
 import { isOperators, notesSource, operatorsOnly, report, resourcesOf, sourceMeta, specChange } from '../resources/status.ts'
 import { Enforcement, type ResourceScope } from './enforcement.ts'
 import { EntryParts, refuseUndone, resourceMeta, withExpiry, type Plan } from './entry-parts.ts'
@@ -155,7 +156,8 @@ async function define(scope: Scope, kind: ConfigEntryKind, resource: CustomResou
   if (!isTenants || stored?.meta?.[sourceMeta]?.startsWith(`${namespace}/`)) holders.set(nameKey(name), source)
   const defined = entryOf(kind, resource, tables.partitionName)
   if (!defined) return undefined
-  const entry = { ...defined, meta: resourceMeta(source) }
+  const anyAudience = kind === 'jwt-provider' && resource.metadata.annotations?.[anyAudienceMeta]
+  const entry = { ...defined, meta: { ...resourceMeta(source), ...(anyAudience && { [anyAudienceMeta]: anyAudience }) } }
   if (isTenants && entry.kind === 'service-defaults' && entry.destination) throw operatorsOnly(scope, 'a resource with spec.destination')
   if (entry.kind === 'sameness-group') refuseSuspendedMembers(scope, entry)
   if (entry.kind === 'mesh' && hasGateway(scope)) entry.peering ??= throughGateways

@@ -110,7 +110,7 @@ export const descriptions: Readonly<Record<string, string>> = {
   retryPolicy: 'Retries of a failed fetch.',
   jwksCluster: 'tlsCertificates.trustedCA sets the CAs that verify the key server. Default: the system roots.',
   issuer: 'The required iss claim.',
-  audiences: 'The accepted aud claims. Default: any.',
+  audiences: 'The accepted aud claims. Required, unless the annotation isthmus-any-audience is "true".',
   locations: 'Where a request carries the token. Each item has one of header, queryParam and cookie.',
   'locations.header': 'A header that carries the token.',
   'locations.queryParam': 'A query parameter that carries the token.',

@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { duration } from '../../lib/shape.ts'
 import { indexes, opaqueWithDurations } from './entry-members.ts'
+import type { Unenforced } from './entry-problems.ts'
 import { KeySource, remoteKeysOf, remoteNotes } from './key-source.ts'
 import { isEditable } from './header-names.ts'
 
@@ -93,6 +94,18 @@ export function checkJwtProvider(entry: JwtProvider): string | undefined {
   if (entry.jsonWebKeySet === undefined) return 'JSONWebKeySet is required'
   if ((local === undefined) === (remote === undefined)) return 'Must specify exactly one of Local or Remote JSON Web key set'
   return local ? checkLocal(local) : checkRemote(remote!.uri ?? '')
+}
+
+/** The key in a provider's Meta by which its operator chooses to accept tokens for any audience. */
+export const anyAudienceMeta = 'isthmus-any-audience'
+
+/** Reports a provider that accepts the tokens which its issuer made for other apps, unless its operator has chosen that. */
+export function unchosenAudience({ audiences, meta }: JwtProvider): Unenforced | undefined {
+  if (audiences?.length || meta?.[anyAudienceMeta] === 'true') return undefined
+  return {
+    text: 'without Audiences, the provider accepts every token of its issuer, also one that was made for another app',
+    advice: `set Audiences to the "aud" claim of your tokens, or accept any with Meta { ${anyAudienceMeta} = "true" }, which is an annotation on Kubernetes`,
+  }
 }
 
 function checkLocal({ jwks = '', filename = '' }: { jwks?: string | undefined; filename?: string | undefined }): string | undefined {

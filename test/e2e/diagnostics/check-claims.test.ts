@@ -107,7 +107,7 @@ await t.test('TCP calls that fail after a half-close are reported', async t => {
 
 await t.test('a key source that fails is reported until it works', async t => {
   const Filename = file('{"keys":[]}')
-  await west.write('jwt-provider', 'idp', { Issuer: 'idp', JSONWebKeySet: { Local: { Filename } } })
+  await west.write('jwt-provider', 'idp', { Issuer: 'idp', Audiences: ['files'], JSONWebKeySet: { Local: { Filename } } })
   await west.write('service-intentions', 'files', { JWT: { Providers: [{ Name: 'idp' }] }, Sources: [{ Name: 'ops', Action: 'allow' }] })
   rmSync(Filename)
   t.ok(await reported(west, /files has failed to read the keys of the jwt-provider idp/), 'it is reported')

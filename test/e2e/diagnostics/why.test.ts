@@ -130,7 +130,13 @@ t.test('a call into a peer, explained on both sides while it breaks', async t =>
     return `Bearer ${data}.${createHmac('sha256', secret).update(data).digest('base64url')}`
   }
   const JWKS = Buffer.from(JSON.stringify({ keys: [{ kty: 'oct', k: secret.toString('base64url') }] })).toString('base64')
-  await west.api('PUT', '/v1/config', { Kind: 'jwt-provider', Name: 'idp', Issuer: 'me', JSONWebKeySet: { Local: { JWKS } } })
+  await west.api('PUT', '/v1/config', {
+    Kind: 'jwt-provider',
+    Name: 'idp',
+    Meta: { 'isthmus-any-audience': 'true' },
+    Issuer: 'me',
+    JSONWebKeySet: { Local: { JWKS } },
+  })
   const Providers = [{ Name: 'idp', VerifyClaims: [{ Path: ['role'], Value: 'admin' }] }]
   const JWT = { Providers }
   await west.api('PUT', '/v1/config', {
@@ -156,7 +162,13 @@ t.test('a call into a peer, explained on both sides while it breaks', async t =>
   }
   const key = signingKey('a')
   const Remote = { URI: (await startKeyServer(t, keySet(key))).uri }
-  await west.api('PUT', '/v1/config', { Kind: 'jwt-provider', Name: 'idp', Issuer: 'me', JSONWebKeySet: { Remote } })
+  await west.api('PUT', '/v1/config', {
+    Kind: 'jwt-provider',
+    Name: 'idp',
+    Meta: { 'isthmus-any-audience': 'true' },
+    Issuer: 'me',
+    JSONWebKeySet: { Remote },
+  })
   const [admin, user] = [key.bearer({ role: 'admin' }), key.bearer({ role: 'user' })]
   await until('the keys are fetched', async () => (await call(scene.apiPort, '/', { headers: { authorization: admin } })).status === 200)
   t.match(await exporters('api', 'GET', '/', `Authorization: ${admin}`), { Verdict: 'unknown', Text: /only the sidecar can check/ })

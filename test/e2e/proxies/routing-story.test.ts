@@ -173,7 +173,11 @@ t.test('a story of routing', async t => {
     }
     t.equal(await get('/admin'), 200, 'before')
     t.match(await told('/admin'), ['allow', /allows it/])
-    await write(west, 'jwt-provider', 'staff', { Issuer: 'isthmus-test', JSONWebKeySet: { Local: { JWKS: jwks } } })
+    await write(west, 'jwt-provider', 'staff', {
+      Meta: { 'isthmus-any-audience': 'true' },
+      Issuer: 'isthmus-test',
+      JSONWebKeySet: { Local: { JWKS: jwks } },
+    })
     const JWT = { Providers: [{ Name: 'staff', VerifyClaims: [{ Path: ['role'], Value: 'admin' }] }] }
     const Permissions = [
       { Action: 'allow', HTTP: { PathPrefix: '/admin' }, JWT },

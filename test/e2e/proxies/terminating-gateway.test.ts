@@ -167,7 +167,13 @@ t.test('a token is demanded by the intentions of one service', async t => {
   const { publicKey, privateKey } = generateKeyPairSync('ed25519')
   const encoded = (value: object) => Buffer.from(JSON.stringify(value)).toString('base64url')
   const Filename = `${t.testdir({ 'keys.json': JSON.stringify({ keys: [publicKey.export({ format: 'jwk' })] }) })}/keys.json`
-  await write({ Kind: 'jwt-provider', Name: 'login', Issuer: 'login', JSONWebKeySet: { Local: { Filename } } })
+  await write({
+    Kind: 'jwt-provider',
+    Name: 'login',
+    Meta: { 'isthmus-any-audience': 'true' },
+    Issuer: 'login',
+    JSONWebKeySet: { Local: { Filename } },
+  })
   await write({
     Kind: 'service-intentions',
     Name: 'api',

@@ -73,7 +73,12 @@ t.test('the proxies also confirm settings and routes that can restrict calls', a
   t.equal(await confirmations('PUT', '', { Kind: 'service-resolver', Name: 'local' }), undefined, 'other routes: none')
 
   const jwk = generateKeyPairSync('ec', { namedCurve: 'P-256' }).publicKey.export({ format: 'jwk' })
-  const provider = { Kind: 'jwt-provider', Name: 'idp', JSONWebKeySet: { Local: { JWKS: btoa(JSON.stringify({ keys: [jwk] })) } } }
+  const provider = {
+    Kind: 'jwt-provider',
+    Name: 'idp',
+    Meta: { 'isthmus-any-audience': 'true' },
+    JSONWebKeySet: { Local: { JWKS: btoa(JSON.stringify({ keys: [jwk] })) } },
+  }
   await west.api('PUT', '/v1/config', provider)
   const Sources = [{ Name: 'job', Action: 'allow' }]
   await west.api('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'api', Sources, JWT: { Providers: [{ Name: 'idp' }] } })

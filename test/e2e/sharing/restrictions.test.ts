@@ -1,5 +1,7 @@
 // A restriction is enforced, or its write is refused; a stored one is reported.
 import t from 'tap'
+import { against } from '../../cli/harness.ts'
+import { agentWithHttp } from '../../support/scenes/agent-parts.ts'
 import { call, ClusterProcess, until } from '../../support/processes.ts'
 
 t.setTimeout(600_000)
@@ -12,6 +14,7 @@ t.test('restrictions that no proxy would enforce', async t => {
   const provider = (URI: string, TLSCertificates?: object) => ({
     Kind: 'jwt-provider',
     Name: 'login',
+    Meta: { 'isthmus-any-audience': 'true' },
     JSONWebKeySet: { Remote: { URI, JWKSCluster: { TLSCertificates } } },
   })
   const gateway = (...all: object[]) => ({
@@ -49,6 +52,30 @@ t.test('restrictions that no proxy would enforce', async t => {
   const { stdout } = await cluster.cli('top')
   for (const where of ['http-route/admin', 'mesh/mesh', 'the registration of p'])
     t.match(stdout, `A restriction in ${where} is not enforced`)
+})
+
+t.test('a jwt-provider needs Audiences, unless its Meta accepts any', async t => {
+  const cluster = await ClusterProcess.startInsecure('east')
+  t.teardown(() => cluster.stop())
+  const provider = { Kind: 'jwt-provider', Name: 'login', JSONWebKeySet: { Local: { JWKS: 'e30=' } } }
+  const put = (fields: object) => cluster.api('PUT', '/v1/config', { ...provider, ...fields }, true)
+  const refusal = { status: 500, text: /without Audiences, the provider accepts every token/ }
+  const isReported = async () => /jwt-provider\/login is not enforced: without Audiences/.test((await cluster.cli('check')).stdout)
+  t.match(await put({}), refusal, 'a new provider is refused')
+  await put({ Audiences: ['api'] })
+  t.match(await put({}), refusal, 'the removal of its audiences is refused')
+  t.match(await put({ Meta: { 'isthmus-any-audience': 'true' } }), { status: 200 }, 'the choice is accepted')
+  t.notOk(await isReported(), 'the choice is no problem')
+  t.match(await put({ Issuer: 'other' }), { status: 200 }, 'a stored provider without audiences can be changed')
+  await t.resolves(until('check reports it', isReported), 'it is a problem without the choice')
+})
+
+t.test('check fails at an agent that ignores a restricting key of Consul', async t => {
+  const dir = t.testdir()
+  await (await agentWithHttp({ dir })).close()
+  const agent = await agentWithHttp({ dir, config: { serf_lan_allowed_cidrs: ['127.0.0.0/8'] } })
+  t.teardown(() => agent.close())
+  t.match((await against(agent.url)(['check'])).stdout, /failed .*serf_lan_allowed_cidrs is not enforced/)
 })
 
 t.test('a check in a configuration file needs permission, on a server and on a client', async t => {

@@ -140,7 +140,7 @@ func entries(c *api.Client) {
 		&api.HTTPRouteConfigEntry{Kind: api.HTTPRoute, Name: "route"},
 		&api.TCPRouteConfigEntry{Kind: api.TCPRoute, Name: "route"},
 		&api.JWTProviderConfigEntry{
-			Kind: api.JWTProvider, Name: "issuer", Issuer: "i",
+			Kind: api.JWTProvider, Name: "issuer", Issuer: "i", Audiences: []string{"api"},
 			JSONWebKeySet: &api.JSONWebKeySet{Remote: &api.RemoteJWKS{URI: "https://127.0.0.1/keys", JWKSCluster: &api.JWKSCluster{ConnectTimeout: time.Second}}},
 		},
 	}

@@ -10,6 +10,7 @@ import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
 import { unenforcedOfProxy } from '../../../mesh/catalog/unenforced-extension.ts'
 import type { Unenforced } from '../../../mesh/config/entry-problems.ts'
+import { unchosenAudience } from '../../../mesh/config/jwt-provider.ts'
 import { unboundGuard, unenforcedSetting } from '../../../mesh/validation/unenforced.ts'
 import { captureSettings } from '../../../mesh/plan/transparent.ts'
 import { isExportedToPeer, namesExportedTo } from '../../../mesh/routing/exported.ts'
@@ -26,6 +27,7 @@ export function* unenforcedProblems(tables: Tables, by: Authorizer): Generator<F
     if (!known.has(entry)) known.set(entry, unenforcedSetting(entry))
     let found = known.get(entry)
     if (entry.kind === 'http-route') found ??= unboundGuard(entry, gateways)
+    if (entry.kind === 'jwt-provider') found ??= unchosenAudience(entry)
     if (entry.kind === 'mesh' && entry.transparentProxy.meshDestinationsOnly) found ??= uncapturedApps(tables, by)
     const name = configEntryName(entry)
     if (found && mayReadEntry(by, entry.kind, name)) yield problemOf(`${entry.kind}/${name}`, found)

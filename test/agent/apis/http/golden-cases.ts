@@ -337,6 +337,8 @@ const configInOrder = withAsides('config', {
   ],
   // Recorded when there were such a gateway and these intentions.
   '82-intentions-nosources': ['health/ingress', ...uiPages.map(name => `config/${name}`)],
+  // Only a stored provider may lack Audiences.
+  'b0-jwt': [['PUT', '/v1/config', { ...(recording('config/b0-jwt').request.body as object), Meta: { 'isthmus-any-audience': 'true' } }]],
   'b3-list-exported': [['PUT', '/v1/config', recording('config/98d-exported-emptyconsumer').request.body]],
 })
 orders['config'] = configInOrder.filter(step => typeof step !== 'string' || !uiPages.includes(step))

@@ -31,7 +31,12 @@ t.test('the API keeps it for an intention with an id', async t => {
 t.test('an intention shows the tokens that its entry demands, and a client may send them back', async t => {
   const demanded = { Providers: [{ Name: 'login', VerifyClaims: [{ Path: ['role'], Value: 'admin' }] }] }
   const jwks = Buffer.from('{"keys":[]}').toString('base64')
-  await ask('PUT', '/v1/config', { Kind: 'jwt-provider', Name: 'login', JSONWebKeySet: { Local: { JWKS: jwks } } })
+  await ask('PUT', '/v1/config', {
+    Kind: 'jwt-provider',
+    Name: 'login',
+    Meta: { 'isthmus-any-audience': 'true' },
+    JSONWebKeySet: { Local: { JWKS: jwks } },
+  })
   const source = { Name: 'web', Action: 'allow' }
   await ask('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'shop', JWT: demanded, Sources: [source] })
   const path = '/v1/connect/intentions/exact?source=web&destination=shop'
@@ -44,7 +49,12 @@ t.test('an intention shows the tokens that its entry demands, and a client may s
 })
 
 t.test("deleting the last intention warns that the entry's JWT requirement ends", async t => {
-  await ask('PUT', '/v1/config', { Kind: 'jwt-provider', Name: 'idp', JSONWebKeySet: { Local: { JWKS: 'e30=' } } })
+  await ask('PUT', '/v1/config', {
+    Kind: 'jwt-provider',
+    Name: 'idp',
+    Meta: { 'isthmus-any-audience': 'true' },
+    JSONWebKeySet: { Local: { JWKS: 'e30=' } },
+  })
   const JWT = { Providers: [{ Name: 'idp' }] }
   await ask('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'pay', Protocol: 'http' })
   await ask('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'pay', JWT, Sources: [{ Name: 'web', Action: 'allow' }] })

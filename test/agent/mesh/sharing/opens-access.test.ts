@@ -51,6 +51,7 @@ const router = (Service: string) => ({
 const provider = (...Audiences: string[]) => ({
   Kind: 'jwt-provider',
   Name: 'sso',
+  Meta: { 'isthmus-any-audience': 'true' },
   JSONWebKeySet: { Local: { Filename: '/keys' } },
   Audiences,
 })

@@ -189,7 +189,12 @@ t.test('writes that are judged by each other cannot pass each other', async t =>
 
 t.test('a JWT provider is there before an intention names it, and stays while one does', async t => {
   const { configEntries } = await scene(t)
-  const provider = entry({ Kind: 'jwt-provider', Name: 'okta', JSONWebKeySet: { Local: { JWKS: 'e30=' } } })
+  const provider = entry({
+    Kind: 'jwt-provider',
+    Name: 'okta',
+    Meta: { 'isthmus-any-audience': 'true' },
+    JSONWebKeySet: { Local: { JWKS: 'e30=' } },
+  })
   const jwt = { Providers: [{ Name: 'okta' }] }
   const intentions = entry({ Kind: 'service-intentions', Name: 'x', JWT: jwt, Sources: [{ Name: 'a', Action: 'allow' }] })
   await t.rejects(configEntries.write(intentions), /Referenced JWT Provider does not exist/)

@@ -2,6 +2,7 @@
 import { MeshError } from '../../../../lib/errors.ts'
 import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
 import type { ApiGateway } from '../../../../mesh/config/gateway-entry.ts'
+import { type JwtProvider, unchosenAudience } from '../../../../mesh/config/jwt-provider.ts'
 import { refusalText } from '../../../../mesh/catalog/unenforced-extension.ts'
 import { unboundGuard, unenforcedSetting } from '../../../../mesh/validation/unenforced.ts'
 import { isParent } from '../../../../mesh/edge/binding.ts'
@@ -13,6 +14,13 @@ export function refuseUnenforced(next: ConfigEntry, stored: EntryTables, after: 
     unenforcedSetting(next) ?? (next.kind === 'http-route' ? unboundGuard(next, after.configEntries('api-gateway').value) : undefined)
   if (found) throw new MeshError('invalid', refusalText(found))
   if (next.kind === 'api-gateway') refuseUnbinding(next, stored, after)
+  if (next.kind === 'jwt-provider') refuseAnyAudience(next, stored.configEntry('jwt-provider', next.name).value)
+}
+
+/** A stored provider without audiences may still be changed, so that its keys can be rotated. */
+function refuseAnyAudience(next: JwtProvider, stored: JwtProvider | undefined): void {
+  const found = unchosenAudience(next)
+  if (found && (!stored || stored.audiences?.length)) throw new MeshError('invalid', `${found.text}; ${found.advice}`)
 }
 
 /**

@@ -176,7 +176,8 @@ export async function wireAgent(given: AgentConfig, options: WiringOptions): Pro
       tables,
       clock,
       logger,
-      node: { id: node.id, address: hostPort(config.advertiseAddr, grpcTlsPort ?? 0) },
+      node: { id: node.id, name: config.nodeName, address: hostPort(config.advertiseAddr, grpcTlsPort ?? 0) },
+      isAlone: servers.isAlone,
       datacenter: config.datacenter,
       maxUnpackedBytes: config.limits.snapshotMaxUnpackedSize,
       migrations: options.migrations,
@@ -206,6 +207,7 @@ export async function wireAgent(given: AgentConfig, options: WiringOptions): Pro
       ownCatalog.define(next)
       await files.apply(next)
       facts.nodeMeta = next.nodeMeta
+      facts.unenforcedKeys = next.unenforcedKeys
       await showOwn({ meta: next.nodeMeta })
       const notes = warnOfRestartSettings(config, next, logger)
       logger.info('configuration reloaded')
@@ -309,7 +311,7 @@ export async function wireAgent(given: AgentConfig, options: WiringOptions): Pro
     closing.keep(activateStagedRoots({ ca, awaited, isLeading, clock, logger }))
     meshMetrics(metrics, { tables, peerings, ca, traffic, partitions: () => Array.from(partitions.all(), each => each.parts), clock })
     if (others) serverMetrics(metrics, parts, () => certificateSeconds(config.etcd, clock))
-    await closing.keep(backup).completeRestore({ isAlone: servers.isAlone })
+    await closing.keep(backup).completeRestore()
     managed.start()
     closing.keep(serveHostMetrics(config.telemetry.hostMetricsAddress, parts, logger))
     const clusterName = () => `${datacenter}-${ca.trustDomain.slice(0, 8)}`

@@ -120,7 +120,11 @@ t.test('proxies refuse a replaced server, also after a restart, and follow anoth
   await startProxies(join(dir, 'cache'))
   await until('the restarted proxies refuse it', async () => count('the server was replaced by another one') === 4)
   t.equal(await status(), 403, 'the denial stays in force')
-  t.match(await check(), { code: 1, stdout: /this server was replaced/ }, 'check fails at the replaced server')
+  t.match(
+    await check(),
+    { code: 1, stdout: /refuse this server, .* Either it has replaced this server/ },
+    'check fails at the replaced server',
+  )
   await start('third')
   await cli('snapshot', 'restore', join(dir, 'backup.tgz'))
   await until('they follow the latest restore', async () => (await status()) === 200)

@@ -4,6 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import t from 'tap'
 import { freePorts } from '../support/free-ports.ts'
+import { advised } from '../support/scenes/advised.ts'
 import { call, cliPath, ClusterProcess, start, until } from '../support/processes.ts'
 
 t.test('hosts follow the server that replaces another one, and refuse the old one', { timeout: 600_000 }, async t => {
@@ -54,4 +55,16 @@ t.test('hosts follow the server that replaces another one, and refuse the old on
   await until('the old server says so', async () => /this server was replaced by another one/.test(lost.agent.log()))
   await next.restartAgent()
   await become(next, 'app-1 alive', 'app-2 alive')
+
+  await next.killAgent()
+  const seen = early.generation()
+  const { stdout } = await until('check names the cause', async () => {
+    const result = await lost.cli('check')
+    return result.code === 1 && result.stdout.includes('raise-generation') && result
+  })
+  t.match(await lost.cli(...advised(stdout, /and run there/).split(' ')), { code: 0 }, 'the advised command raises the generation')
+  await t.resolves(
+    until('the host accepts the old server again', async () => early.generation() > seen),
+    'the host follows the raised generation',
+  )
 })

@@ -2,6 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { appendFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
+import { buffer } from 'node:stream/consumers'
 import t, { type Test } from 'tap'
 import { openEmbeddedStore } from '../../src/agent/state/store/embedded.ts'
 import { reserveLimits } from '../../src/agent/state/store/reserve.ts'
@@ -79,6 +80,22 @@ await t.test('a host on a full disk', { skip }, async t => {
   await passing()
   t.match((await vendor.run('status')).stdout, 'its disk is full', 'status says so')
   t.match(await vendor.run('down'), { code: 0 }, 'down finds it without its pid files and its socket')
+})
+
+await t.test('a restore that the disk has no space for changes nothing', { skip }, async t => {
+  const dir = temporaryDirectory('disk')
+  smallDisk(t, dir)
+  const [agent, other] = [await agentWithHttp({ dir }), await agentWithHttp()]
+  t.teardown(() => Promise.all([agent.close(), other.close()]))
+  for (let at = 0; at < 4; at += 1) await other.parts.kv.put(`large/${at}`, Buffer.alloc(300_000))
+  const archive = await buffer((await other.parts.backup.save()).archive)
+  writeFileSync(join(dir, 'filler'), Buffer.alloc(12 << 20))
+  const { revision } = agent.store
+  await t.rejects(agent.parts.backup.restore([archive]), { message: /too full, and nothing was changed; free \d+ MiB/ })
+  t.equal(agent.store.revision, revision, 'nothing was written')
+  rmSync(join(dir, 'filler'))
+  await agent.parts.backup.restore([archive])
+  t.ok(agent.parts.tables.kv('large/3').value, 'the repetition works once there is space')
 })
 
 await t.test('the full disk of a server on etcd is a problem', { skip: skip || skipWithoutEtcd }, async t => {

@@ -22,11 +22,19 @@ export function revokedCallsText(revocation: Revocation): string {
   return `${callText(revocation)}${scope}${except ? `, except ${listed(except, 10)}` : ''}`
 }
 
-/** Returns the command that lifts the revocation for a call, with `flags`. `own` is the partition of the called service. */
-export function liftCommand({ kind, service, peer: origin, caller }: Call, own: string, flags: string[] = []): AdviceText {
-  if (kind === 'import') return isthmus`import ${`${service}@${origin}`} --for ${caller} ${flags}`
+/** Returns the command that revokes a call, with `flags`. `own` is the partition of the called service. */
+export function revokeCommand({ kind, service, peer: origin, caller }: Call, own: string, flags: string[] = []): AdviceText {
+  if (kind === 'import') return isthmus`unimport ${`${service}@${origin}`} --for ${caller} ${flags}`
   const { peer, partition = own } = originOfKey(origin)
-  return isthmus`unshare ${service} --with ${peer ? `${caller}@${peer}` : `${partition}/${caller}`} --lift ${flags}`
+  return isthmus`unshare ${service} --with ${peer ? `${caller}@${peer}` : `${partition}/${caller}`} ${flags}`
+}
+
+/** Returns the command that lifts the revocation for a call. */
+export function liftCommand(call: Call, own: string, flags: string[] = []): AdviceText {
+  const { kind, service, peer, caller } = call
+  return kind === 'import'
+    ? isthmus`import ${`${service}@${peer}`} --for ${caller} ${flags}`
+    : revokeCommand(call, own, ['--lift', ...flags])
 }
 
 /** Like `liftCommand`, but shares the call again if a lift would discard the restrictions of the caller's own share. */

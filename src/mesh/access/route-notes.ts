@@ -3,7 +3,7 @@ import { type Advice, adviceOf, type AdviceText, advise } from '../../lib/text/a
 import { expiryMsOf } from '../config/intention-entry.ts'
 import { quotaText } from '../config/quotas.ts'
 import { isSameName } from '../names/service-name.ts'
-import { requestTermsOf, remainingText } from '../sharing/shares.ts'
+import { requestFlags, requestTermsOf, remainingText } from '../sharing/shares.ts'
 import { callerText, type MayRead } from './access-text.ts'
 import { termsOnlyAtName } from './lost-terms.ts'
 import type { NameAccess, RouteAccess } from './partner-access.ts'
@@ -97,9 +97,7 @@ function sameTerms(source: NonNullable<Access['source']>, route: PartnerRoute): 
   if (terms === undefined || (terms.except.length > 0 && route.plan?.route.rewrite)) return undefined
   const { requestsPerSecond, requestsMaxBurst, maxConcurrentRequests } = source.limits ?? {}
   return [
-    ...arrivingPaths(terms.paths, route).flatMap(each => ['--path', each]),
-    ...terms.except.flatMap(each => ['--except', each]),
-    ...terms.methods.flatMap(each => ['--method', each]),
+    ...requestFlags({ ...terms, paths: arrivingPaths(terms.paths, route) }),
     ...(requestsPerSecond ? ['--rate', quotaText({ requestsPerSecond })] : []),
     ...(requestsMaxBurst ? ['--burst', `${requestsMaxBurst}`] : []),
     ...(maxConcurrentRequests ? ['--concurrency', `${maxConcurrentRequests}`] : []),

@@ -1,17 +1,18 @@
 /** Answers which calls the config entries allow as they are written. A call passes if they allow it and no revocation closes it. */
 import { type Entries, withChanges } from './entry-changes.ts'
-import { PartnerAccess, passesAnywhere, routedEntries } from './partner-access.ts'
+import { type NameAccess, PartnerAccess, passesAnywhere, requestRules, routedEntries } from './partner-access.ts'
+import { formerTermsOf } from './revoked-shares.ts'
 import { memberCaller } from '../apply/history.ts'
-import { type AccessContext, originOfKey } from '../authorization/effective-access.ts'
+import { type Access, type AccessContext, originOfKey } from '../authorization/effective-access.ts'
 import { exceptionsOf, mayImport } from '../authorization/imports.ts'
 import type { ImportedServices } from '../config/imported-services.ts'
 import { coversService } from '../names/imported-hosts.ts'
 import { nameKey } from '../names/service-name.ts'
-import { isExportedToPeer } from '../routing/exported.ts'
+import { isExportedToPeer, namesByConsumer } from '../routing/exported.ts'
 import { chainKinds } from '../routing/routed-names.ts'
 import { serviceOfMember } from '../sharing/share-members.ts'
 import type { EntryName } from '../validation/entry-set.ts'
-import { type Call, type Calls, covers } from '../revocation/revocation.ts'
+import { type Call, type Calls, covers, type Revocation } from '../revocation/revocation.ts'
 import type { Revocations } from '../revocation/revocations.ts'
 
 export class WrittenAccess {
@@ -27,9 +28,34 @@ export class WrittenAccess {
   allows({ kind, service, peer, caller }: Call): boolean {
     const { get, partition } = this.entries
     if (kind === 'import') return mayImport(this.#importsFor(peer), caller, service, peer)
-    const origin = originOfKey(peer)
-    if (origin.peer && this.#isMember(service)) return isExportedToPeer(get('exported-services', partition), service, peer)
-    return passesAnywhere(this.#access.of({ ...origin, name: caller }, service))
+    if (originOfKey(peer).peer && this.#isMember(service)) return isExportedToPeer(get('exported-services', partition), service, peer)
+    return passesAnywhere(this.#accessOf({ service, peer, caller }))
+  }
+
+  /** Returns all that decides which of a call's requests pass, for a comparison with other entries. Undefined if none passes. */
+  termsOf(call: Call): unknown {
+    if (!this.allows(call)) return undefined
+    const { kind, service, peer } = call
+    if (kind === 'import') return 'all'
+    const { own, routes, failovers } = this.#accessOf(call)
+    const termsIn = (rule: Access) => ({ requests: requestRules(rule), limits: rule.source?.limits, expiresAt: rule.source?.expiresAt })
+    return {
+      isExported: ['*', service].some(each => this.exportedTo(peer).has(each)),
+      own: termsIn(own),
+      routes: [...routes, ...failovers].map(({ target, match, rules }) => ({ target, match, rules: rules.map(termsIn) })),
+    }
+  }
+
+  /** Returns the restrictions that a revocation of this call would record. */
+  formerTermsOf(call: Call): Revocation['former'] {
+    return call.kind === 'share' ? formerTermsOf(this.#accessOf(call).own.source) : undefined
+  }
+
+  /** Returns the lower-case names that are exported to an origin, which may include `*`. */
+  exportedTo(origin: string): ReadonlySet<string> {
+    const { peer, partition = '' } = originOfKey(origin)
+    const { peers, partitions } = namesByConsumer(this.entries.get('exported-services', this.entries.partition))
+    return (peer ? peers.get(peer) : partitions.get(partition)) ?? new Set()
   }
 
   /** Lists the calls of one origin to a service, as far as the intentions and the `more` calls tell them apart. */
@@ -97,6 +123,10 @@ export class WrittenAccess {
     // A caller that no intention names is allowed only if the wildcard is.
     const unnamed = this.allows({ kind: 'share', service, peer, caller: '*' }) ? revocations.at(service, peer) : []
     return this.sharedCalls(service, peer, unnamed).filter(call => revocations.closing(call) && this.allows(call))
+  }
+
+  #accessOf({ service, peer, caller }: Calls): NameAccess {
+    return this.#access.of({ ...originOfKey(peer), name: caller }, service)
   }
 
   #isMember(name: string): boolean {

@@ -25,6 +25,7 @@ interface Row {
 const rows = {
   'server-replaced': { section: 'agent' },
   'store-failing': { section: 'agent' },
+  'store-rolled-back': { section: 'agent' },
   'security-unchosen': { section: 'agent' },
   'restore-partial': { section: 'backups' },
   'token-refused': { section: 'traffic', explains: ['no-healthy-endpoint'] },

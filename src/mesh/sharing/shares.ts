@@ -124,6 +124,12 @@ export function requestTermsOf(source: IntentionSource): { paths: string[]; meth
   return isSameJson(permissionsOf(terms) ?? [], others) ? terms : undefined
 }
 
+/** Returns the flags of `share` for these lists. */
+export function requestFlags({ paths, methods, except }: Record<'paths' | 'methods' | 'except', readonly string[]>): string[] {
+  const repeated = (flag: string, values: readonly string[]) => values.flatMap(each => [flag, each])
+  return [...repeated('--path', paths), ...repeated('--except', except), ...repeated('--method', methods)]
+}
+
 /** True if the request only takes paths out of a share. */
 export function onlyExcepts(terms: ShareTerms): boolean {
   const { except = [], replace, replaceRequests, expiresAt, neverExpires, limits = {} } = terms

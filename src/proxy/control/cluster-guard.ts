@@ -5,6 +5,7 @@
  * Only the first snapshot of a connection is checked, so a proxy follows a restore that changes the trust domain while it is connected.
  */
 import type { Logger } from '../../lib/log.ts'
+import { plainText } from '../../lib/text/advice.ts'
 import { partitionOf } from '../../mesh/names/partition-name.ts'
 import { resourceKey, type Resources } from '../../mesh/plan/plan.ts'
 import { names, type Roots, type Self } from '../../mesh/snapshot/snapshot.ts'
@@ -75,7 +76,7 @@ export class ClusterGuard {
     if ((localRootsIn(resources)?.generation ?? Infinity) < cluster.generation)
       return [
         'the server was replaced',
-        `the server was replaced by another one, which was restored from its backup; ${kept}. ${replacedAdvice}`,
+        `the server was replaced by another one, which was restored from its backup; ${kept}. ${plainText(replacedAdvice(cluster.generation))}`,
       ]
     if (own === undefined || isRestarted || partitionOf(offered.partition) === partitionOf(own.partition)) return undefined
     return [

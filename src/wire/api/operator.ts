@@ -113,6 +113,8 @@ export interface OperatorApi {
   'PUT /v1/operator/join-token/:id/reinstate': { response: JoinTokenJson }
   'POST /v1/isthmus/evict': { request: typeof EvictRequest; response: Removal }
   'GET /v1/operator/backup': { response: { SavedAt?: string; Failure?: string } }
+  'PUT /v1/operator/generation': { response: { Generation: number } }
+  'DELETE /v1/operator/rollback': { response: boolean }
   'GET /v1/snapshot': { content: 'application/x-gzip' }
   'PUT /v1/snapshot': { request: Uint8Array; response: RestoreReport | undefined; content: 'text/plain' }
   'GET /v1/snapshot/key': { response: { File: string; ID: string } }

@@ -1,3 +1,7 @@
 /** The advice that proxies, peers and `check` give about a server which was replaced by one restored from its backup. */
-export const replacedAdvice =
-  'Stop the replaced server, and start the new one. If the new one is lost, restore a backup into an empty data_dir, and repeat the revocations that the backup lacks'
+import { type AdviceText, advised, isthmus } from '../../lib/text/advice.ts'
+
+/** `seen` is the generation of the other server. */
+export function replacedAdvice(seen: number): AdviceText {
+  return advised`Stop the replaced server, and start the new one. If that one is gone for good, repeat its revocations at the remaining server, and run there: ${isthmus`operator raise-generation ${String(seen)}`}`
+}

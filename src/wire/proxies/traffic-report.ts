@@ -286,8 +286,8 @@ export const HeardProxies = z.object({
   signed: z.array(z.tuple([z.string(), z.number()])),
   /** The proxies whose ACL token this server refuses. */
   refused: z.array(RefusedProxy).optional(),
-  /** True if a proxy has seen a later generation of the cluster than this server's. */
-  isReplaced: z.boolean().optional(),
+  /** The generation of the cluster that a proxy or an agent has seen, if it is later than this server's. */
+  laterGeneration: z.number().optional(),
   /** The auth methods whose keys this server cannot fetch. */
   failingAuthMethods: z.array(z.string()).optional(),
   /** The reason why this server's store refuses writes. */

@@ -11,6 +11,7 @@ import { builtinPolicies, managementPolicyId } from '../../../mesh/acl/builtin-p
 import { isUuid } from '../../../mesh/acl/names.ts'
 import { isGranted, type Permission } from '../../../mesh/acl/permission.ts'
 import type { AclToken } from '../../../mesh/acl/records.ts'
+import { initialTokenDescription, serverTokenDescription } from '../../../mesh/acl/server-token.ts'
 import type { AclMode, AclSettings } from '../../../mesh/acl/settings.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from '../../state/catalog/commit.ts'
 import { keys } from '../../state/catalog/keys.ts'
@@ -32,7 +33,6 @@ export interface AccessControlOptions extends PartitionAccessOptions {
 }
 
 const resetFile = 'acl-bootstrap-reset'
-const initialDescription = 'Initial Management Token'
 
 export class AccessControl extends PartitionAccess implements AgentAccess {
   readonly #options: AccessControlOptions
@@ -180,14 +180,14 @@ export class AccessControl extends PartitionAccess implements AgentAccess {
     const initial = this.settings.tokens.initialManagement ?? ''
     // Recreate the initial management token if it was deleted or lost in a restore: the operator relies on it for access.
     if (initial !== '' && !this.#options.records.token(initial)) {
-      const earlier = this.tokens.list().value.filter(each => each.description === initialDescription)
+      const earlier = this.tokens.list().value.filter(each => each.description === initialTokenDescription)
       // With `secure`, each of several servers has a token of its own.
       const isOwn = this.#options.secure && this.#options.hasOtherServers
       if (earlier.length > 0 && !isOwn) {
         const accessors = earlier.map(each => each.accessorId)
         this.#options.logger.warn({ accessors }, 'an earlier initial management token is still valid; delete it once the new one is in use')
       }
-      const description = isOwn ? `${initialDescription} of ${this.#options.node}` : initialDescription
+      const description = isOwn ? serverTokenDescription(this.#options.node) : initialTokenDescription
       await this.#put({ accessorId: randomUUID(), secretId: initial, description }, { manages: true })
     }
   }

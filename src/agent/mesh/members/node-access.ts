@@ -21,7 +21,7 @@ import type { ProofsOptions } from './proofs.ts'
 import { ReturningNodes } from './returning-nodes.ts'
 
 /** The options that differ between partitions. */
-export interface PartitionAccessOptions extends Pick<NodeHandlers, 'calls' | 'connected' | 'otherAgentOf' | 'noteClock'> {
+export interface PartitionAccessOptions extends Pick<NodeHandlers, 'calls' | 'connected' | 'otherAgentOf' | 'noteClock' | 'noteReplaced'> {
   store: Store
   tables: Tables
   members: MemberTable
@@ -60,7 +60,7 @@ export class NodeAccess {
   /** Creates the access of the default partition. Use `ofPartition` for the others. */
   constructor(cluster: NodeAccessOptions, other?: { options: PartitionAccessOptions; listener: NodeListener }) {
     const { datacenter, advertiseAddr, serverAddresses, ca, clock } = cluster
-    const { store, tables, members, resolver, calls, connected, otherAgentOf, noteClock, logger } = other?.options ?? cluster
+    const { store, tables, members, resolver, calls, connected, otherAgentOf, noteClock, noteReplaced, logger } = other?.options ?? cluster
     const partition = tables.partitionName
     this.#cluster = cluster
     this.#partition = partition
@@ -86,6 +86,7 @@ export class NodeAccess {
       connected,
       otherAgentOf,
       noteClock,
+      noteReplaced,
       problemOf: (id, certificate) => returning.problemOf(id, certificate),
       nameOf: id => members.get(id)?.name ?? '',
     }

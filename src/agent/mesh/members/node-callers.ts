@@ -20,6 +20,8 @@ export interface NodeHandlers {
   nameOf: (id: string) => string
   /** Called with the wall clock of a node's agent, about once a minute. */
   noteClock?: ((node: string, nowMs: number) => void) | undefined
+  /** Called with the generation that a node's agent has seen, if it is later than this server's. */
+  noteReplaced?: ((seen: number) => void) | undefined
   /** Returns the address of another agent, at any server, that connected first with the same node's certificate. */
   otherAgentOf?: ((node: JoinedNode) => string | undefined) | undefined
   /**

@@ -67,6 +67,7 @@ export class NodeStreams {
       if (isTooOld(protocol)) throw new MeshError('unsupported', tooOldText('This agent'))
       if (node?.name) node.handlers.noteClock?.(node.name, nowMs)
       const generation = (await this.#options.generation?.()) ?? 0
+      if (seen > generation) node?.handlers.noteReplaced?.(seen)
       if (seen > generation && node && !this.#isReplaced) {
         this.#isReplaced = true
         this.#options.logger.error(

@@ -26,6 +26,7 @@ import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { isMisnamed } from './name-owners.ts'
 import { authorize, exchange, newSecret, refusalOf } from './secrets.ts'
 import type { Status } from './session-state.ts'
+import { plainText } from '../../../lib/text/advice.ts'
 import { replacedAdvice } from '../../../wire/cluster/replaced-server.ts'
 
 export type StreamCall = ServerDuplexStream<ReplicationMessage, ReplicationMessage>
@@ -282,7 +283,7 @@ export class Acceptor implements PeerStreamHandlers {
     if (side === undefined) return undefined
     // A replaced server that keeps dialling beside its successor counts as a copy. The successor may come from a stolen backup.
     if (side === 'dialling') this.#options.isBusy(open.PeerID, 0)
-    const message = `the ${side} server was replaced by another one, which was restored from its backup. ${replacedAdvice}`
+    const message = `the ${side} server was replaced by another one, which was restored from its backup. ${plainText(replacedAdvice(side === 'accepting' ? seen : peerGeneration))}`
     if (!this.#replacedLogged.has(name)) logger.warn({ peer: name }, `refused a peering stream: ${message}`)
     this.#replacedLogged.add(name)
     return { code: grpcCodes.permissionDenied, message, refusal: 'replaced' }

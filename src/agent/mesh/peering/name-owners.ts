@@ -4,23 +4,19 @@
  * domains, so these rules find mistakes, not impostors.
  */
 import { sourcesFrom } from '../../../mesh/authorization/effective-access.ts'
-import { partitionOf } from '../../../mesh/names/partition-name.ts'
 import { statedName, unexpectedName } from '../../../mesh/peering/partner-meta.ts'
 import type { StoredPeering, TrustBundle } from '../../../mesh/peering/peering.ts'
 import { namesExportedTo } from '../../../mesh/routing/exported.ts'
 import { grantsAccess } from '../../../mesh/sharing/shares.ts'
 import { putRecord } from '../../state/catalog/commit.ts'
+import { clusterIdentity, type Departure, type FormerPeer, revocationsNaming } from '../../state/catalog/departures.ts'
 import { keys } from '../../state/catalog/keys.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
+import { parseRecord } from '../../state/store/large-records.ts'
 import type { Store } from '../../state/store/store.ts'
 import { PeerKeys } from './peer-keys.ts'
 
 type Cluster = Pick<TrustBundle, 'trustDomain' | 'exportedPartition'>
-
-/** The stored record has no cluster once the name is free again. */
-interface FormerPeer {
-  cluster?: Cluster
-}
 
 export class NameOwners {
   readonly #store: Store
@@ -51,24 +47,40 @@ export class NameOwners {
   /** Call this before the name's trust bundle is deleted. */
   async remember(name: string): Promise<void> {
     const bundle = this.#tables.trustBundle(name).value
-    if (bundle) await this.#write(name, { cluster: { trustDomain: bundle.trustDomain, exportedPartition: bundle.exportedPartition } })
+    if (!bundle) return
+    const cluster = { trustDomain: bundle.trustDomain, exportedPartition: bundle.exportedPartition }
+    await this.#write(name, { cluster }, cluster, { guest: this.#tables.peering(name).value?.guest, certificates: bundle.revocations })
   }
 
   /** Frees a former partner's name if nothing is left to inherit. Shares that are written afterwards are meant for the next partner. */
   async freeIfUnused(name: string): Promise<void> {
     if (this.#tables.trustBundle(name).value || !(await this.isOwned(name))) return
-    if (!hasAccess(name, this.#tables)) await this.#write(name, {})
+    if (!hasAccess(name, this.#tables)) await this.#write(name, {}, (await this.#owner(name))?.cluster)
   }
 
   async #owner(name: string): Promise<FormerPeer | undefined> {
     const cluster = this.#tables.trustBundle(name).value
     if (cluster) return { cluster }
-    const entry = await this.#store.get(keys.formerPeer(name))
-    return entry && (JSON.parse(Buffer.from(entry.value).toString()) as FormerPeer)
+    return this.#read<FormerPeer>(keys.formerPeer(name))
   }
 
-  async #write(name: string, record: FormerPeer): Promise<void> {
-    await this.#store.txn({ ops: [putRecord(keys.formerPeer(name), record)] })
+  async #read<T>(key: string): Promise<T | undefined> {
+    const entry = await this.#store.get(key)
+    return entry && (parseRecord(entry.value) as T)
+  }
+
+  /** Also stores the name's revocations for the cluster that `leaves` it. */
+  async #write(name: string, record: FormerPeer, leaves: Cluster | undefined, credentials: Partial<Departure> = {}): Promise<void> {
+    const ops = [putRecord(keys.formerPeer(name), record)]
+    if (leaves) {
+      const holder = clusterIdentity(leaves)
+      const key = keys.departure(name, holder)
+      const revocations = revocationsNaming(name, this.#tables.revocations().value)
+      ops.push(
+        putRecord(key, { ...(await this.#read<Departure>(key)), ...credentials, holder, revision: this.#store.revision, revocations }),
+      )
+    }
+    await this.#store.txn({ ops })
   }
 }
 
@@ -83,7 +95,7 @@ export function isMisnamed(before: StoredPeering, remote: StoredPeering['remote'
 }
 
 export function isSameCluster(a: Cluster, b: Cluster): boolean {
-  return a.trustDomain === b.trustDomain && partitionOf(a.exportedPartition) === partitionOf(b.exportedPartition)
+  return clusterIdentity(a) === clusterIdentity(b)
 }
 
 /** Whether an export, an intention or an import names the peer, directly or through a sameness group. */

@@ -6,6 +6,7 @@ import { LRUCache } from 'lru-cache'
 import type { Clock } from '../../../lib/clock.ts'
 import type { NodeService } from '../../../mesh/catalog/service.ts'
 import { proxyKey, type RefusedProxy } from '../../../wire/proxies/traffic-report.ts'
+import { maxGeneration } from '../../state/catalog/generation.ts'
 import { isProxy, proxyNames } from './registered-proxies.ts'
 
 /** A refused proxy retries at least every 10 s, and an agent reports its services once a minute. */
@@ -21,7 +22,7 @@ export class RefusedProxies {
     maxSize: refusalLimits.proxies,
     sizeCalculation: () => 1,
   })
-  #replacedUntilMs = -Infinity
+  #replaced = { generation: 0, untilMs: -Infinity }
 
   constructor(clock: Clock) {
     this.#clock = clock
@@ -54,13 +55,15 @@ export class RefusedProxies {
       if (proxyKey(proxy.node, proxy.proxyId) === key) this.#refused.delete(askedAs)
   }
 
-  /** Records that a proxy refuses this server, because it has seen a later generation of the cluster. */
-  noteReplaced(): void {
-    this.#replacedUntilMs = this.#clock.monotonicMs() + refusalLimits.keptMs
+  /** Records that a proxy or an agent refuses this server, because it has seen this later generation of the cluster. */
+  noteReplaced(seen: number): void {
+    if (!(seen <= maxGeneration)) return
+    const generation = Math.max(Math.floor(seen), this.laterGeneration ?? 0)
+    this.#replaced = { generation, untilMs: this.#clock.monotonicMs() + refusalLimits.keptMs }
   }
 
-  get isReplaced(): boolean {
-    return this.#clock.monotonicMs() < this.#replacedUntilMs
+  get laterGeneration(): number | undefined {
+    return this.#clock.monotonicMs() < this.#replaced.untilMs ? this.#replaced.generation : undefined
   }
 
   list(): RefusedProxy[] {

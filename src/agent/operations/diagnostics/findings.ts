@@ -37,8 +37,9 @@ import { orphanedAccess } from './orphaned-access.ts'
 import { unknownPeers } from './unknown-peers.ts'
 import { peerProblems } from './peer-problems.ts'
 import { type Found, type ClusterFacts, inOrder, problemsOf } from './problems.ts'
+import { rollbackProblems } from './rollback-problems.ts'
 import { runtimeProblems } from './runtime-problems.ts'
-import { type ServerFacts, replacedProblem, serverProblems, serverProblemsForTeams, unprotectedProblem } from './server-problems.ts'
+import { type ServerFacts, replacedProblems, serverProblems, serverProblemsForTeams, unprotectedProblem } from './server-problems.ts'
 import { shareProblems } from './share-problems.ts'
 import { takeoverProblems } from './takeover-problems.ts'
 import { openRestrictionProblems, unenforcedProblems } from './unenforced-problems.ts'
@@ -65,6 +66,8 @@ export interface Facts {
   isTemporary: boolean
   /** True if ACLs do not deny by default, and the operator has not chosen that. */
   isUnprotected: boolean
+  /** The policy for local callers that no intention matches. */
+  defaultAction: 'allow' | 'deny'
   /** The streams of the proxies that apply shares across routes. */
   streams: readonly ProxyStream[]
   explain: (source: ServiceName, service: string) => WhyReport
@@ -90,13 +93,14 @@ export async function viewOf(facts: Facts, by: Authorizer): Promise<View> {
     peerProblems(rows.peers, facts),
     seesPartners ? downImports(scene, by) : [],
     ofServers,
-    scene.heard.some(each => each.isReplaced) ? [replacedProblem] : [],
+    replacedProblems(scene),
     clockProblems(scene, by),
     peerClockProblems(peerClocks, by),
     drainProblems(scene.tables, by),
     dormantProblems(scene.tables, by),
     memberProblems(scene.tables, by),
     ofBackups,
+    isOperator && backup ? rollbackProblems(backup.rollbacks, scene, facts.defaultAction) : [],
     runtimeProblems(rows, scene, by),
     limitProblems(rows, scene, by),
     orphanedAccess(scene.tables, scene.datacenter, by),

@@ -4,6 +4,8 @@
  */
 import { advised, isthmus } from '../../../lib/text/advice.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
+import { shortTime } from '../../../mesh/diagnostics/traffic-summary.ts'
+import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import type { StoreMember } from '../../nodes/servers/servers.ts'
 import type { Found } from './problems.ts'
 import { replacedAdvice } from '../../../wire/cluster/replaced-server.ts'
@@ -25,11 +27,20 @@ export interface ServerFacts {
   fullDisks: readonly { node: string; directory: string }[]
 }
 
-export const replacedProblem: Found = {
-  kind: 'server-replaced',
-  severity: 'critical',
-  text: 'A proxy reports that this server was replaced by one restored from its backup. Such proxies apply no change that is made here.',
-  advice: `${replacedAdvice}.`,
+export function* replacedProblems({ heard, tables, nowMs }: TrafficScene): Generator<Found> {
+  const seen = Math.max(...heard.map(each => each.laterGeneration ?? 0))
+  if (seen <= tables.generation) return
+  // A generation is the time at which its server took over, so a clock that was ahead makes a former server look like a later one.
+  const cause =
+    seen > nowMs
+      ? `That time is ${shortTime(seen - nowMs)} in the future, so that server's clock was ahead, and it may be older than this one.`
+      : 'Either it has replaced this server, or its clock was ahead.'
+  yield {
+    kind: 'server-replaced',
+    severity: 'critical',
+    text: `Proxies or agents refuse this server, because they have seen one that was restored from a backup at ${new Date(seen).toISOString()}. ${cause} They apply no change that is made here.`,
+    advice: replacedAdvice(seen),
+  }
 }
 
 export const unprotectedProblem: Found = {

@@ -56,6 +56,7 @@ export interface TrafficOptions {
   explain: Facts['explain']
   isUp: boolean
   isTemporary: boolean
+  defaultAction: () => Facts['defaultAction']
   /** Only the partition `default` has it. */
   isUnprotected?: () => boolean
   writes: Pick<WriteFailures, 'message'>
@@ -138,7 +139,7 @@ export class Traffic {
     return {
       ...reports,
       refused: this.refusals.list(),
-      ...(this.refusals.isReplaced && { isReplaced: true }),
+      laterGeneration: this.refusals.laterGeneration,
       writeFailure: servers.storeProblem ?? writes.message,
       fullDisk: dataDir !== undefined && hasNoSpace(dataDir) ? dataDir : undefined,
       hookFailures: hookFailures?.(),
@@ -294,6 +295,7 @@ export class Traffic {
       hasPoster: living.some(each => each.hooks.includes('notify')),
       isUp,
       isTemporary,
+      defaultAction: this.#options.defaultAction(),
       isUnprotected: this.#options.isUnprotected?.() ?? false,
       streams: routed?.streams ?? [],
       ca: ca.condition,

@@ -36,6 +36,8 @@ export const commandsOfRoutes: Readonly<Record<string, string>> = {
   'DELETE /v1/connect/intentions/*': 'intention delete',
   'PUT /v1/connect/ca/configuration': 'connect ca set-config',
   'PUT /v1/snapshot': 'snapshot restore',
+  'PUT /v1/operator/generation': 'operator raise-generation',
+  'DELETE /v1/operator/rollback': 'operator acknowledge-rollback',
   'POST /v1/operator/join-token': 'join-token create',
   'DELETE /v1/operator/join-token/:id': 'join-token revoke',
   'POST /v1/acl/enrol': 'enrol',

@@ -128,6 +128,15 @@ export const subjects: readonly Subject[] = [
   },
   { prefix: keys.partition(''), kind: 'partition', group: 'cluster', isDeleted: ({ deletedAt }) => Boolean(deletedAt), value: except() },
   { prefix: keys.restore(), kind: 'restore', group: 'cluster', value: except() },
+  {
+    prefix: keys.rollback(''),
+    kind: 'etcd-rollback',
+    group: 'cluster',
+    value: stored => ({
+      ...only('atMs', 'tokens')(stored),
+      Reopened: (stored['revocations'] as { revocation: Revocation }[]).map(each => revokedCallsText(each.revocation)),
+    }),
+  },
 ]
 
 function configEntry(stored: Stored): object {

@@ -21,19 +21,23 @@ import { inTime } from '../../../lib/time/abort.ts'
 import { placeOf, storedCondition } from '../store/partition-store.ts'
 import { batches } from '../store/batches.ts'
 import { addToKeyFile, parseKeys } from '../store/cluster-key.ts'
-import { firstFormat, latestFormat, migrated, stepsFrom, type Migration } from '../store/migration.ts'
+import { firstFormat, latestFormat, migrated, stepsFrom, type Migration, type StoredValue } from '../store/migration.ts'
+import { everyServer, ownerKeyOf } from '../store/own-records.ts'
+import { reserveLimits } from '../store/reserve.ts'
 import type { SealedStore } from '../store/sealed-store.ts'
-import type { KeyOp, Op, WatchHandler } from '../store/store.ts'
+import type { Entry, KeyOp, Op, WatchHandler } from '../store/store.ts'
 import { pack, unpack } from './archive.ts'
 import { readBackupStatus, type BackupStatus } from './backup-status.ts'
 import { continueIndexes, isOfEveryServer, savedIndex } from './continued-indexes.ts'
 import { noHistoryWritten } from '../catalog/conditions.ts'
-import { generationIn, nextGeneration } from '../catalog/generation.ts'
+import { generationIn, nextGeneration, putGeneration, readGeneration } from '../catalog/generation.ts'
 import { keys } from '../catalog/keys.ts'
 import { migrations } from '../catalog/open-store.ts'
+import { commonCredentials, isSameCluster, lineageWrites, orderOf, type State } from './lineage.ts'
+import { isLocal, otherServerNotes, splitByServer, writesOfOtherServers } from './other-servers.ts'
 import { PendingRestore } from './pending-restore.ts'
-import { saveReplacedState } from './replaced-state.ts'
-import { clusterOf, isHistory, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
+import { freeBytesIn, saveReplacedState } from './replaced-state.ts'
+import { decidesPlan, isHistory, planRestore, type RestorePlan, type RestoreRequest } from './restore-plan.ts'
 import { byKey, isEntryOrHistory, restoreWrites } from './restore-writes.ts'
 import { refuseState, stateLength, stateOf, StateReader, type Saved } from './saved-state.ts'
 import { clusterKeyIn, openState, sealedMark } from './sealed-state.ts'
@@ -44,7 +48,9 @@ export interface BackupOptions {
   tables: Tables
   clock: Clock
   logger: Logger
-  node: { id: string; address: string }
+  node: { id: string; name: string; address: string }
+  /** False if several servers share the store. */
+  isAlone: boolean
   datacenter: string
   /** Limits the unpacked size of an archive, in bytes. */
   maxUnpackedBytes: number
@@ -66,7 +72,7 @@ export interface RestoreAccess {
   keyProof: string
   /** True if the caller has a management token. */
   isManagement: boolean
-  /** Restores the backup's tokens and peerings, although this cluster may have deleted them. */
+  /** Restores the backup's tokens, peerings and partitions, although this cluster may have deleted them. */
   withDeleted?: boolean | undefined
   /** If set, the restore first saves the state that it replaces, and calls this with a sentence that names the file or the failure. */
   onSaved?: ((note: AdviceText) => void) | undefined
@@ -89,10 +95,8 @@ const statusWriteMs = 1000
  */
 const completeWithinMs = 600_000
 
-/** The disk space that is left to a restore, as a multiple of the size of its records. */
+/** The disk space that a restore needs, as a multiple of the size of the records that it changes. */
 const storeOverhead = 4
-
-const isLocal = (key: string) => key.startsWith('local/')
 
 export class Backup {
   /** Set by daily-backups.ts. */
@@ -143,6 +147,7 @@ export class Backup {
       )
     const { entries, revision } = await (secrets === 'opened' ? store : store.engine).list('')
     const all = await filterInSlices(entries, ({ key }) => !isOfEveryServer(key))
+    for (const entry of (await store.list(everyServer)).entries) all.push(entry)
     if (secrets !== 'opened') all.push(sealedMark)
     const stateBytes = await stateLength(all)
     const meta = {
@@ -182,8 +187,8 @@ export class Backup {
    * Completes a restore that a crash of this server interrupted; call it at startup. If the restore cannot be completed, the server starts
    * anyway, because the operator may repeat the restore through its API, or the restore may be running at another server.
    */
-  async completeRestore({ isAlone }: { isAlone: boolean }): Promise<void> {
-    const { clock, logger } = this.#options
+  async completeRestore(): Promise<void> {
+    const { clock, logger, isAlone } = this.#options
     const { unfinishedRestore } = await this.status()
     const started = unfinishedRestore && new Date(unfinishedRestore.startedMs).toISOString()
     try {
@@ -204,6 +209,31 @@ export class Backup {
       { started },
       'a restore of a backup has not finished, so intentions, tokens and other data may be partly those of the backup and partly the former ones; unless it is still running, repeat it with the same archive: isthmus snapshot restore FILE',
     )
+  }
+
+  /**
+   * Begins a generation after `seen`, so that the proxies, agents and peers which have seen that one accept this cluster's servers. Returns
+   * the new generation.
+   */
+  async raiseGeneration(seen: number): Promise<number> {
+    const { store, tables, clock } = this.#options
+    const { entries, revision } = await store.list('')
+    const generation = nextGeneration([seen, tables.generation], clock.nowMs())
+    await this.#write(lineageWrites([await stateIn(entries, revision)], generation))
+    await tables.reached((await store.txn({ ops: [putGeneration(generation)] })).revision)
+    return generation
+  }
+
+  /** Deletes the reports of rollback-watch.ts. Returns false if there are none. */
+  async acknowledgeRollback(): Promise<boolean> {
+    const { store, tables } = this.#options
+    const { entries } = await store.list(keys.rollback(''))
+    if (entries.length === 0) return false
+    const compare = entries.map(({ key, modRevision }) => ({ key, modRevision }))
+    const { ok, revision } = await store.txn({ compare, ops: entries.map(({ key }) => ({ op: 'delete', key })) })
+    if (!ok) throw new MeshError('conflict', advised`a server has just reported more; review it first: ${isthmus`check`}`)
+    await tables.reached(revision)
+    return true
   }
 
   /** Marks the shutdown, so that a restore that fails because of it keeps its archive, and is completed at the next start. */
@@ -229,23 +259,31 @@ export class Backup {
     if (this.#restoring) throw new MeshError('conflict', 'a restore is in progress; wait for it to finish')
     this.#restoring = true
     try {
-      const { store, clock, logger, maxUnpackedBytes } = this.#options
+      const { store, clock, logger, node, maxUnpackedBytes } = this.#options
       const state = new StateReader()
       const digest = createHash('sha256')
       const chunks: Buffer[] = []
       const meta = await unpack(digested(archive, digest, chunks), chunk => state.push(chunk), maxUnpackedBytes)
       store.readKeysAgain()
       const hasKey = provesKey(digest.digest())
-      const {
-        saved: opened,
-        closed,
-        strippedBy,
-      } = await openState(await this.#inPresentFormat(state.end(), meta), store.seal, store.secretsOf)
+      const { state: own, others } = splitByServer(await this.#inPresentFormat(state.end(), meta), node.name)
+      const { saved: opened, closed, strippedBy } = await openState(own, store.seal, store.secretsOf)
       await tryOut(opened)
       const saved = withMigratedRevocations(opened, this.#options.datacenter)
       this.#refuseBesideOlderServers(saved)
       const finish = this.#options.prepareRestore(await filterInSlices(saved, ({ key }) => isLocal(key)))
       const backupIndex = savedIndex(meta)
+      const isTrusted = hasKey || isManagement
+      const { entries, revision } = await store.list('')
+      const [backup, before] = [await stateIn(saved, backupIndex), await stateIn(entries, revision)]
+      const present = await byKey(entries)
+      const { unfinishedRestore: unfinished } = await this.status()
+      // An unfinished restore has raised the revision, and may have replaced the CA, so its order holds for a repetition.
+      const order = (unfinished?.backupIndex === backupIndex && unfinished.order) || orderOf(before, backup)
+      const fork = order === 'forked' ? commonCredentials(before, backup) : undefined
+      const request = { saved, closed, isTrusted, order, fork, withDeleted, keyFile: store.keyFile }
+      // The plan and the disk may refuse the restore, so both are checked before the first write.
+      const neededBytes = await this.#demandSpace(saved, present, await planRestore({ ...request, present }))
       const startedMs = resumedMs ?? clock.nowMs()
       if (resumedMs === undefined) {
         await this.#pending
@@ -254,14 +292,27 @@ export class Backup {
             logger.warn({ error: messageOf(error) }, 'cannot store the archive of this restore; repeat the restore if the server crashes'),
           )
       }
-      // An unfinished restore has saved its state already, and left a mix of old and restored data.
-      if (onSaved && !(await this.status()).unfinishedRestore) onSaved(await this.#saveReplaced(saved))
-      const isOfPast = await this.#isOfPast(saved, backupIndex)
+      // An unfinished restore has left a mix of old and restored data, so its copy is the state to return to.
+      const copy = unfinished?.copy ?? (onSaved && (await this.#saveReplaced(neededBytes, onSaved)))
+      const flag = withDeleted ? ['--with-deleted'] : []
+      if (copy)
+        onSaved?.(
+          advised`The replaced state was saved. To return to it, run on the server's host: ${isthmus`snapshot restore ${copy} ${flag}`}`,
+        )
       // Skip past the backup's index, so that the audit record of the restore follows those of the archive.
-      await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex, isOfPast })], after: backupIndex })
+      await store.txn({ ops: [statusOp(keys.restore(), { startedMs, backupIndex, order, copy })], after: backupIndex })
       await continueIndexes(this.#options, meta)
       if (hasKey) this.#addKeys(meta)
-      const { notes, missing } = await this.#replace({ saved, closed, isTrusted: hasKey || isManagement, isOfPast, withDeleted })
+      const { notes, missing, hasCluster } = await this.#replace(request)
+      const stored = this.#options.isAlone || !isTrusted ? new Map<string, Saved[]>() : others
+      await this.#write(writesOfOtherServers(stored, (await store.list(everyServer)).entries))
+      const ofServers = otherServerNotes(saved, before.records, stored)
+      notes.push(...ofServers.notes)
+      if (ofServers.isPartial) missing.push('the services of other servers')
+      if (hasCluster && order !== 'older') {
+        const known = isSameCluster(before.records, backup.records) ? [before, backup] : [backup]
+        await this.#write(lineageWrites(known, await readGeneration(store)))
+      }
       if (strippedBy.size > 0) {
         missing.push('the secrets of checks, queries, auth methods or inline certificates')
         notes.push(
@@ -283,28 +334,33 @@ export class Backup {
     }
   }
 
-  /** Never throws, because a restore is the remedy for a damaged store, and must also work on a full disk. */
-  async #saveReplaced(saved: readonly Saved[]): Promise<AdviceText> {
+  /** Returns the disk space that the restore needs on this host, and throws if the disk lacks it. */
+  async #demandSpace(saved: readonly Saved[], present: ReadonlyMap<string, Entry>, { replaces }: RestorePlan): Promise<number> {
+    const { store, isAlone } = this.#options
+    if (!isAlone) return 0
+    const isChanged = ({ key, value }: Saved) => !value.equals(present.get(key)?.value ?? Buffer.alloc(0)) && replaces(key)
+    const neededBytes = reserveLimits.bytes + storeOverhead * (await stateLength(await filterInSlices(saved, isChanged)))
+    const directory = dirname(store.keyFile)
+    const lacking = neededBytes - (await freeBytesIn(directory))
+    if (lacking <= 0) return neededBytes
+    throw refuseState(
+      `the disk of ${directory} is too full, and nothing was changed; free ${Math.ceil(lacking / 2 ** 20)} MiB, and repeat it`,
+    )
+  }
+
+  /** Returns the file, or reports why there is none. It never throws, because a restore is the remedy for a damaged store. */
+  async #saveReplaced(reservedBytes: number, onFailure: (note: string) => void): Promise<string | undefined> {
     const { store, clock, logger } = this.#options
     try {
       const archive = await buffer((await this.save('sealed', false)).archive)
-      const file = await saveReplacedState(dirname(store.keyFile), archive, clock.nowMs(), storeOverhead * (await stateLength(saved)))
+      const file = await saveReplacedState(dirname(store.keyFile), archive, clock.nowMs(), reservedBytes)
       logger.info({ file }, 'saved the state that the restore replaces')
-      return advised`The replaced state was saved. To return to it, run on the server's host: ${isthmus`snapshot restore ${file}`}`
+      return file
     } catch (error) {
       logger.warn({ error: messageOf(error) }, 'cannot save the state that the restore replaces')
-      return `The replaced state was not saved: ${messageOf(error)}`
+      onFailure(`The replaced state was not saved: ${messageOf(error)}`)
+      return undefined
     }
-  }
-
-  /** An unfinished restore has raised the revision, and may have replaced the CA, so its answer holds for a repetition. */
-  async #isOfPast(saved: readonly Saved[], backupIndex: number): Promise<boolean> {
-    const { store } = this.#options
-    const { unfinishedRestore } = await this.status()
-    if (unfinishedRestore?.backupIndex === backupIndex) return unfinishedRestore.isOfPast === true
-    const key = keys.caConfiguration()
-    const [own, ofBackup] = [await store.get(key), saved.find(each => each.key === key)]
-    return clusterOf(own) === clusterOf(ofBackup) && backupIndex <= store.revision
   }
 
   /** Servers of 0.6.0 would enforce neither the present revocations nor those of the archive against the restored entries. */
@@ -325,8 +381,9 @@ export class Backup {
     }
     const steps = stepsFrom(format, this.#migrations)
     return mapInSlices(saved, each => {
-      const next = migrated(each, steps)
-      return next === each ? each : next && { key: next.key, value: Buffer.from(next.value) }
+      const old = { key: ownerKeyOf(each.key), value: each.value }
+      const next = migrated(old, steps)
+      return next === old ? each : next && { key: each.key.slice(0, -old.key.length) + next.key, value: Buffer.from(next.value) }
     })
   }
 
@@ -339,17 +396,16 @@ export class Backup {
     store.readKeysAgain()
   }
 
-  async #replace(request: Omit<RestoreRequest, 'present' | 'keyFile'>): Promise<RestorePlan> {
+  async #replace(request: Omit<RestoreRequest, 'present'>): Promise<RestorePlan> {
     const { store, clock, logger, datacenter } = this.#options
     const { saved } = request
     let { entries, revision } = await store.list('')
     const present = await byKey(entries)
-    const plan = await planRestore({ ...request, present, keyFile: store.keyFile })
-    const writesFor = async () => restoreWrites({ plan, saved, present: await byKey(entries), datacenter })
+    const plan = await planRestore({ ...request, present })
+    const writesFor = async () => restoreWrites({ plan, saved, present: await byKey(entries), revision, datacenter })
     let writes = await writesFor()
     const former = [saved.find(({ key }) => key === keys.generation()), present.get(keys.generation())].map(generationIn)
-    const generation = Buffer.from(String(nextGeneration(former, clock.nowMs())))
-    const takeover: Op[] = plan.isTakeover ? [{ op: 'put', key: keys.generation(), value: generation }] : []
+    const takeover = plan.isTakeover ? [putGeneration(nextGeneration(former, clock.nowMs()))] : []
     // Write all records of the CA in one transaction, together with the new generation, which tells client agents that this server has
     // taken over.
     await this.#write([...takeover, ...writes.ofCa])
@@ -373,14 +429,14 @@ export class Backup {
   }
 
   /**
-   * Returns false if any server has stored a revocation after `revision`, which the steps might undo. `finished` collects the keys that
-   * another attempt need not write again.
+   * Returns false if any server has stored a revocation after `revision`, which the steps might undo. `finished` collects the writes that
+   * another attempt need not repeat.
    */
   async #writeUnlessRevoked(steps: readonly KeyOp[][], revision: number, finished: Set<string>): Promise<boolean> {
     const { store, tables } = this.#options
     const checkedAt = new Map<string | undefined, number>()
     for (const step of steps) {
-      const due = await filterInSlices(step, ({ key }) => !finished.has(key))
+      const due = await filterInSlices(step, ({ op, key }) => !finished.has(`${op} ${key}`))
       for (const [partition, ofPartition] of Map.groupBy(due, ({ key }) => placeOf(key)?.partition)) {
         for (const ops of batches(ofPartition)) {
           const unrevoked = noHistoryWritten(checkedAt.get(partition) ?? revision)
@@ -389,7 +445,7 @@ export class Backup {
           await tables.reached(result.revision)
           if (!result.ok) return false
           if (compare.length > 0) checkedAt.set(partition, result.revision)
-          for (const op of ops) if (!isEntryOrHistory(op)) finished.add(op.key)
+          for (const op of ops) if (!isEntryOrHistory(op)) finished.add(`${op.op} ${op.key}`)
         }
       }
     }
@@ -403,6 +459,10 @@ export class Backup {
       await tables.reached(revision)
     }
   }
+}
+
+async function stateIn(records: readonly StoredValue[], index: number): Promise<State> {
+  return { records: await byKey(await filterInSlices(records, decidesPlan)), index }
 }
 
 function statusOp(key: string, status: object | false): Op {

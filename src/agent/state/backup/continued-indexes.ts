@@ -16,6 +16,7 @@ const ofEveryServer = [
   keys.dataFormat(),
   keys.security(),
   keys.restore(),
+  keys.rollback(''),
   keys.partialRestore(),
   keys.partialBackup(),
   keys.latestBackup(),

@@ -16,13 +16,21 @@ type Stored = { key: string; value: Uint8Array }
 
 /**
  * Returns a predicate for the keys of those records. `entries` are the archive's and the current entries; `nodes` are the catalog's node
- * records.
+ * records. `isNewer` selects the records that a later backup has ended, and that are restored after all.
  */
-export function joinedRecords(entries: Iterable<Stored>, nodes: Iterable<Stored> = []): (key: string) => boolean {
-  const isOfNodes = recordsOfNodes(entries, keys.member(''), 'name')
+export function joinedRecords(
+  entries: readonly Stored[],
+  nodes: Iterable<Stored>,
+  isNewer: (key: string) => boolean,
+): (key: string) => boolean {
+  const isOfNodes = recordsOfNodes(
+    entries.filter(({ key }) => !isNewer(key)),
+    keys.member(''),
+    'name',
+  )
   // An agentless proxy that enrolled after the backup keeps running. Keep its node, so that commands that revoke access can still list it.
   const isOfProxies = recordsOfNodes([...nodes].filter(isOfProxyNode), keys.node(''), 'node')
-  return key => isOfJoining(keyInPartition(key)) || isOfNodes(key) || isOfProxies(key)
+  return key => (isOfJoining(keyInPartition(key)) && !isNewer(key)) || isOfNodes(key) || isOfProxies(key)
 }
 
 const isOfProxyNode = ({ value }: Stored) => isProxyNode(JSON.parse(Buffer.from(value).toString()) as Node)

@@ -1,47 +1,52 @@
 /** Keeps a restore from opening calls that the restoring cluster has closed, and names the calls that stay closed. */
 import { type AdviceText, advised, isthmus } from '../../../lib/text/advice.ts'
-import { entriesIn } from '../../../mesh/access/entry-changes.ts'
-import { afterEvent, emptyHistory, type History, restoredHistory, revisedEvents } from '../../../mesh/apply/history.ts'
-import type { ConfigEntry } from '../../../mesh/config/config-entry.ts'
-import { defaultPartition } from '../../../mesh/names/partition-name.ts'
-import type { TrustBundle } from '../../../mesh/peering/peering.ts'
-import { revocationsOf } from '../../../mesh/revocation/closed-calls.ts'
-import { callKey, type Revocation } from '../../../mesh/revocation/revocation.ts'
 import { callText, liftCommand } from '../../../mesh/access/revocation-text.ts'
+import { afterEvent, emptyHistory, type History, restoredHistory, revisedEvents } from '../../../mesh/apply/history.ts'
+import { originOfKey } from '../../../mesh/authorization/effective-access.ts'
+import { IntentionSource } from '../../../mesh/config/intention-entry.ts'
+import { defaultPartition } from '../../../mesh/names/partition-name.ts'
+import type { Call, Revocation } from '../../../mesh/revocation/revocation.ts'
 import { Revocations } from '../../../mesh/revocation/revocations.ts'
-import { WrittenAccess } from '../../../mesh/access/written-access.ts'
-import { EntrySet } from '../../../mesh/validation/entry-set.ts'
+import { requestFlags, requestTermsOf, reshareCommand } from '../../../mesh/sharing/shares.ts'
 import { keys } from '../catalog/keys.ts'
 import { byPartition, keyIn, recordsUnder } from '../catalog/revocation-migration.ts'
 import type { StoredValue } from '../store/migration.ts'
 import { keyInPartition } from '../store/partition-store.ts'
+import { accessIn, changedPartners, type PartitionRestore, type Side } from './changed-partners.ts'
+import { partitionIn } from './credentials.ts'
+import { isPartition, partitionOfKey } from './restored-partitions.ts'
 
+/** Each list has the records that `decidesRevocations` selects. */
 interface Restore {
   present: readonly StoredValue[]
   saved: readonly StoredValue[]
-  replaces: (key: string) => boolean
+  /** The records after a restore that only follows its plan. */
+  restored: readonly StoredValue[]
+  /** False for a partition that the restore leaves alone or deletes. */
+  isRestored: (partition: string) => boolean
   datacenter: string
+  revision: number
 }
 
 export interface KeptRevocations {
-  /** The histories that replace those of the archive, by stored key. */
-  histories: Map<string, History>
+  /** The records to store instead of the restored ones, by stored key. An undefined value deletes its record. */
+  records: Map<string, object | undefined>
   notes: AdviceText[]
 }
 
 const maxNamed = 50
 
-/** Selects the records that `keptRevocations` reads. */
-export function decidesRevocations({ key }: StoredValue): boolean {
-  return /^(?:config|history|trust-bundle|partitions)\//.test(keyInPartition(key))
+export function decidesRevocations({ key }: { key: string }): boolean {
+  return /^(?:(?:config|history|departure|peering|trust-bundle|partitions)\/|exists$)/.test(keyInPartition(key))
 }
 
 export function keptRevocations(restore: Restore): KeptRevocations {
-  const saved = byPartition(restore.saved)
-  const kept: KeptRevocations = { histories: new Map(), notes: [] }
-  for (const [partition, present] of byPartition(restore.present)) {
-    const { histories, notes } = inPartition(partition, { ...restore, present, saved: saved.get(partition) ?? [] })
-    for (const [key, history] of histories) if (!restore.replaces(key)) kept.histories.set(key, history)
+  const [present, saved, restored] = [sidesOf(restore.present), sidesOf(restore.saved), sidesOf(restore.restored)]
+  const kept: KeptRevocations = { records: new Map(), notes: [] }
+  for (const partition of byPartition(restore.present).keys().filter(restore.isRestored)) {
+    const sides = { present: present(partition), saved: saved(partition), restored: restored(partition) }
+    const { records, notes } = inPartition({ ...restore, ...sides, partition })
+    for (const [key, record] of records) kept.records.set(key, record)
     kept.notes.push(...notes)
   }
   if (kept.notes.splice(maxNamed).length > 0)
@@ -49,51 +54,56 @@ export function keptRevocations(restore: Restore): KeptRevocations {
   return kept
 }
 
-function inPartition(partition: string, restore: Restore): KeptRevocations {
-  const [present, saved] = [restore.present, restore.saved].map(each => recordsUnder<History>(keys.history(''), each)) as [
-    Map<string, History>,
-    Map<string, History>,
-  ]
-  const histories = new Map(Array.from(present, ([key, history]) => [key, restoredHistory(history, saved.get(key))]))
-  const accessIn = (records: readonly StoredValue[]) =>
-    new WrittenAccess(entriesIn(new EntrySet(recordsUnder<ConfigEntry>('config/', records).values(), partition), restore.datacenter))
+/** Returns a function that selects one partition's view of the records. */
+function sidesOf(all: readonly StoredValue[]): (partition: string) => Side {
+  const byKey = (records: readonly StoredValue[]) => new Map(records.map(each => [each.key, each]))
+  const [whole, grouped] = [byKey(all), byPartition(all)]
+  const names = all.flatMap(({ key }) => (isPartition(key) ? partitionOfKey(key)! : []))
+  const identities = names.flatMap(name => (partitionIn(whole, name) ? [[name, partitionIn(whole, name)!] as const] : []))
+  return own => ({ records: byKey(grouped.get(own) ?? []), partitions: new Map(identities.filter(([name]) => name !== own)) })
+}
+
+function inPartition(restore: Omit<PartitionRestore, 'revocations'>): KeptRevocations {
+  const { partition } = restore
+  const historiesIn = ({ records }: Side) =>
+    recordsUnder<History>(
+      keys.history(''),
+      Array.from(records, ([key, { value }]) => ({ key, value })),
+    )
   const revocationsIn = (all: Map<string, History>) => new Revocations([...all.values()].flatMap(each => each.revocations ?? []))
-  const [backup, own] = [accessIn(restore.saved), revocationsIn(present)]
-  const added = reusedNames(restore).flatMap(peer => gainedBy(peer, { present: accessIn(restore.present), backup, revocations: own }))
-  for (const event of revisedEvents({ added, removed: [] })) {
+  const [present, saved] = [historiesIn(restore.present), historiesIn(restore.saved)]
+  const histories = new Map(Array.from(present, ([key, history]) => [key, restoredHistory(history, saved.get(key))]))
+  const [own, ofBackup] = [revocationsIn(present), revocationsIn(saved)]
+  const { records, withheld, returned } = changedPartners({ ...restore, revocations: own })
+  for (const event of revisedEvents({ added: [...withheld, ...returned], removed: [] })) {
     const key = keyIn(partition, keys.history(event.id))
     histories.set(key, afterEvent(histories.get(key) ?? saved.get(key) ?? emptyHistory(event.id), event))
   }
+
   const flag = partition === defaultPartition ? [] : ['--partition', partition]
-  const ofBackup = revocationsIn(saved)
-  const notes = backup
-    .revokedGrants(new Revocations([...own.all, ...added]))
+  const ofNewcomers = new Revocations(withheld)
+  const noteOf = (call: Call) => {
+    const [revocation, origin] = [ofNewcomers.closing(call), originOfKey(call.peer)]
+    if (!revocation) return advised`Stays closed: ${callText(call)}. To reopen it: ${liftCommand(call, partition, flag)}`
+    const cause = `Withheld: ${callText(call)}, because the backup is older than the present ${origin.peer ?? `partition ${origin.partition}`}.`
+    const terms = origin.peer && requestFlagsOf(revocation)
+    if (!terms) return advised`${cause} To open it on the backup's terms: ${liftCommand(call, partition, flag)}`
+    const caller = { name: call.caller, peer: origin.peer! }
+    return advised`${cause} To share it on the terms that it had: ${reshareCommand(call.service, caller, revocation, [...terms, ...flag])}`
+  }
+  const notes = accessIn(restore.restored.records, restore)
+    .revokedGrants(new Revocations([...own.all, ...withheld, ...returned]))
     .filter(call => !ofBackup.closing(call))
     .take(maxNamed + 1)
-    .map(call => advised`Stays closed: ${callText(call)}. To reopen it: ${liftCommand(call, partition, flag)}`)
-  return { histories, notes: notes.toArray() }
+    .map(noteOf)
+  return { records: new Map([...records, ...histories]), notes: notes.toArray() }
 }
 
-/** Lists the names that another partner has now. */
-function reusedNames({ present, saved, replaces }: Restore): string[] {
-  const former = recordsUnder<TrustBundle>(keys.trustBundle(''), saved)
-  return [...recordsUnder<TrustBundle>(keys.trustBundle(''), present)]
-    .filter(([key, { trustDomain }]) => !replaces(key) && former.has(key) && former.get(key)!.trustDomain !== trustDomain)
-    .map(([, { peer }]) => peer)
-}
-
-/** Revokes the calls that only the backup allows for a reused name, because that access was not meant for the present partner. */
-function gainedBy(
-  peer: string,
-  { present, backup, revocations }: Record<'present' | 'backup', WrittenAccess> & { revocations: Revocations },
-): Revocation[] {
-  const services = [...new Set([...present.services, ...backup.services])]
-  const lifted = (kind: 'share' | 'import') => revocations.ofPeer(kind, peer).flatMap(each => [each, ...(each.except ?? [])])
-  const shared = services.flatMap(service => [present, backup].flatMap(each => each.sharedCalls(service, peer, lifted('share'))))
-  const imported = backup.importedCalls(peer, present.importedCalls(peer, lifted('import')))
-  return [shared, imported].flatMap(all => {
-    const calls = [...new Map(all.map(each => [callKey(each), each])).values()].filter(each => !revocations.closing(each))
-    const open = calls.filter(each => present.allows(each))
-    return revocationsOf({ closed: calls.filter(each => backup.allows(each) && !present.allows(each)), open })
-  })
+/**
+ * Returns the flags of `share` for the paths and methods of a revoked share, because the restored entry would otherwise decide them.
+ * Undefined if the share had no restrictions, or if flags cannot express them.
+ */
+function requestFlagsOf({ former }: Revocation): string[] | undefined {
+  const terms = typeof former === 'object' ? requestTermsOf(IntentionSource.parse({ permissions: former.permissions })) : undefined
+  return terms && requestFlags(terms)
 }

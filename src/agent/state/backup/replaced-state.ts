@@ -6,10 +6,14 @@ import { replaceSecretFile, syncFileState } from '../../../lib/host/replace-file
 const keptFiles = 3
 const prefix = 'before-restore-'
 
+export async function freeBytesIn(directory: string): Promise<number> {
+  const { bavail, bsize } = await statfs(directory)
+  return bavail * bsize
+}
+
 /** Returns the file's path. Throws if the file would leave less than `reservedBytes` of its disk. */
 export async function saveReplacedState(dataDir: string, archive: Buffer, nowMs: number, reservedBytes: number): Promise<string> {
-  const { bavail, bsize } = await statfs(dataDir)
-  if (bavail * bsize < archive.length + reservedBytes) throw new Error(`the disk of ${dataDir} has too little space`)
+  if ((await freeBytesIn(dataDir)) < archive.length + reservedBytes) throw new Error(`the disk of ${dataDir} has too little space`)
   const directory = join(dataDir, 'backups')
   const file = `${prefix}${new Date(nowMs).toISOString().replaceAll(':', '')}.snap`
   await mkdir(directory, { recursive: true, mode: 0o700 })

@@ -48,6 +48,9 @@ export const keys = {
   peerKeys: (peer: string) => `peer-keys/${peer}`,
   /** -> the cluster that last had a peer's name (peering/name-owners.ts). No table reads it. It is restored with the shares. */
   formerPeer: (peer: string) => `former-peer/${peer}`,
+  /** -> Departure: what was revoked for a holder of a peer's or a partition's name. No table reads it, and a restore keeps it. */
+  departure: (origin: string, holder: string) => `departure/${part(origin)}/${part(holder)}`,
+  departures: () => 'departure/',
   /** -> TrustBundle. */
   trustBundle: (peer: string) => `trust-bundle/${peer}`,
   /**
@@ -103,6 +106,9 @@ export const keys = {
     `share-period/${[peer, service, caller].map(each => part(nameKey(each))).join('/')}`,
   /** -> Partition. The default partition has no such record. */
   partition: (name: string) => `partitions/${part(name)}`,
+  /** -> a record that has outlived the partition with this identity (departures.ts). No table reads it, and a restore keeps it. */
+  ofRemovedPartition: (identity: string, key: string) => `removed-partition/${part(identity)}/${key}`,
+  removedPartitions: () => 'removed-partition/',
   /** -> CaConfiguration. */
   caConfiguration: () => 'ca/configuration',
   /** -> CaRoot (public part). */
@@ -164,8 +170,12 @@ export const keys = {
   observed: (service: string) => `observed/${part(nameKey(service))}`,
   /** -> number: increases when a server takes over the cluster from a backup (generation.ts). */
   generation: () => 'cluster/generation',
-  /** -> { startedMs, backupIndex, isOfPast }: a restore has begun and not ended. No table reads it, and no archive has it. */
+  /** -> how far the store knows the history of an earlier generation (backup/lineage.ts). No table reads it. */
+  ancestor: (generation: number | '') => `cluster/ancestor/${generation}`,
+  /** -> { startedMs, backupIndex, order, copy }: a restore has begun and not ended. No table reads it, and no archive has it. */
   restore: () => 'cluster/restore',
+  /** -> Rollback, by the node name of the server that found it. No table reads it, and no archive has it. */
+  rollback: (server: string) => `cluster/rollback/${part(server)}`,
   /** -> status of restores and backups, in this key and the next two (backup-status.ts). No table reads them, and no archive has them. */
   partialRestore: () => 'cluster/partial-restore',
   partialBackup: () => 'cluster/partial-backup',

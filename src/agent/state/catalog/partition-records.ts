@@ -2,14 +2,19 @@
  * Creates, changes and deletes admin partitions. A deletion is marked first, and the leading server then removes all records of the
  * partition in one transaction.
  */
+import { randomUUID } from 'node:crypto'
 import type { Clock } from '../../../lib/clock.ts'
 import { MeshError } from '../../../lib/errors.ts'
+import { originKey } from '../../../mesh/authorization/effective-access.ts'
 import { defaultPartition, partitionNameProblem } from '../../../mesh/names/partition-name.ts'
 import type { Partition } from '../../../mesh/names/partition.ts'
-import { deletionOf, existenceKey, storedKey } from '../store/partition-store.ts'
+import { batches } from '../store/batches.ts'
+import { deletionOf, existenceKey, keyInPartition, storedKey } from '../store/partition-store.ts'
 import { baseFloor, floorPrefix, floorValue, type Op, type Store } from '../store/store.ts'
 import { commit, isSameRecord, putRecord, unchanged, type Proposal } from './commit.ts'
+import { type Departure, outlivingPrefixes, partitionIdentity, revocationsNaming } from './departures.ts'
 import { keys } from './keys.ts'
+import { keyIn } from './revocation-migration.ts'
 import type { Reading, Tables } from './tables/tables.ts'
 
 export interface PartitionRecordsOptions {
@@ -72,7 +77,7 @@ export class PartitionRecords {
       // Raising the base floor (the minimum of all indexes) keeps this partition's indexes above those of a deleted one with the same name.
       const own = [
         ...firstRecords,
-        putRecord(existenceKey, {}),
+        putRecord(existenceKey, { id: randomUUID() }),
         { op: 'put', key: `${floorPrefix}${baseFloor}`, value: floorValue } as const,
       ]
       const ops = own.map(op => ('key' in op ? { ...op, key: storedKey(name, op.key) } : op))
@@ -120,12 +125,30 @@ export class PartitionRecords {
 
   /** Removes a partition that is marked for deletion. Pass the leader's `store`. */
   async remove(name: string, store: Store): Promise<void> {
+    if (this.read(name).value?.deletedAt) for (const ops of batches(await this.#outlivingRecords(name))) await store.txn({ ops })
     await commit(store, this.#options.tables, (): Proposal<void> => {
       const current = this.read(name).value
       const key = keys.partition(name)
       if (!current?.deletedAt) return { result: undefined }
       return { result: undefined, ops: [{ op: 'delete', key }, ...deletionOf(name)], compare: [unchanged(key, current)] }
     })
+  }
+
+  /** Returns the writes that preserve the revocations in the partition, and those of its callers in other partitions. */
+  async #outlivingRecords(name: string): Promise<Op[]> {
+    const { store, tables } = this.#options
+    const [holder, origin] = [partitionIdentity(name, await store.get(storedKey(name, existenceKey))), originKey({ partition: name })]
+    const own = await Promise.all(outlivingPrefixes.map(async prefix => (await store.list(storedKey(name, prefix))).entries))
+    const ofCallers = this.list().value.flatMap(other => {
+      const all = (other.name === defaultPartition ? tables : tables.partition(other.name))?.revocations().value
+      const revocations = all && !other.deletedAt ? revocationsNaming(origin, all) : []
+      const departure: Departure = { holder, revision: store.revision, revocations }
+      return revocations.length > 0 ? putRecord(keyIn(other.name, keys.departure(origin, holder)), departure) : []
+    })
+    return [
+      ...own.flat().map(({ key, value }): Op => ({ op: 'put', key: keys.ofRemovedPartition(holder, keyInPartition(key)), value })),
+      ...ofCallers,
+    ]
   }
 
   async #count(name: string): Promise<{ counts: Record<string, number>; revision: number }> {

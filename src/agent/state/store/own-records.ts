@@ -1,7 +1,7 @@
 /**
  * In a shared store, each server has its own records: the services and checks that its agent runs. They are stored under `own/SERVER/`.
  * This layer shows a server its own records without that prefix, so that their keys begin with `local`, and hides the records of the other
- * servers.
+ * servers from a list of the whole store.
  */
 import { filterInSlices } from '../../../lib/time/slices.ts'
 import { StoreLayer } from './store-layer.ts'
@@ -9,7 +9,7 @@ import type { Compare, CompareRange, Entry, Op, Store, Txn, TxnResult, Watch, Wa
 import { spanOf } from './watch-hub.ts'
 
 const ownKeys = 'local'
-const everyServer = 'own/'
+export const everyServer = 'own/'
 
 /** Removes the prefix `own/SERVER/` from a stored key, if it has one. */
 export function ownerKeyOf(key: string): string {

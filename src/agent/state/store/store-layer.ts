@@ -16,6 +16,10 @@ export class StoreLayer implements Store {
     return this.engine.lagMs
   }
 
+  get rollbacks(): number | undefined {
+    return this.engine.rollbacks
+  }
+
   get problem(): string | undefined {
     return this.engine.problem
   }

@@ -173,6 +173,8 @@ export interface Store {
   catchUp(): Promise<void> | undefined
   /** Milliseconds since the engine last confirmed that this process sees all writes; 0 for an engine within this process. */
   readonly lagMs: number
+  /** How often this process has seen the engine return to an earlier state. It rises before the watches report the gap. */
+  readonly rollbacks?: number | undefined
   /** Why the store cannot write or confirm reads although it responds, and what the operator must do. */
   readonly problem?: string | undefined
   /**

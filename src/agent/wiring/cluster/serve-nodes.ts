@@ -225,6 +225,7 @@ function servePartition(
     connected: (node, answers) => liveness.connected(node, answers),
     otherAgentOf: node => liveness.otherAgentOf(node),
     noteClock: (node, nowMs) => traffic.clocks.note(node, nowMs),
+    noteReplaced: seen => traffic.refusals.noteReplaced(seen),
     logger,
   }
   return { records, liveness, access, roster: new Roster({ ...watching, members, liveness, records, logger }) }

@@ -2,6 +2,8 @@
  * Opens a server's store, which is either local or shared with other servers. Also creates the tables (the in-memory copy of the stored
  * data) and the components that write to the store.
  */
+import { dirname } from 'node:path'
+import { RollbackWatch } from '../../state/backup/rollback-watch.ts'
 import { migrateRevocations } from '../../state/catalog/revocation-migration.ts'
 import type { Clock } from '../../../lib/clock.ts'
 import type { Closing } from '../../../lib/closing.ts'
@@ -71,6 +73,8 @@ export async function openData(given: AgentConfig, options: DataOptions, closing
   const store = closing.keep(sharedStore ?? (await openClusterStore({ dir, logger })))
   const audit = new AuditWriter({ store, server: given.nodeName, clock, logger })
   store.aroundWrite = (txn, write) => audit.write(txn, write)
+  if (sharedStore)
+    await closing.keep(new RollbackWatch({ store, dataDir: dirname(store.keyFile), server: given.nodeName, clock, logger })).start()
   const security = await openClusterSecurity(given, store, logger)
   const { config } = security
   const sightings = new SightingsTable()

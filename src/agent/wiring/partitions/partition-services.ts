@@ -40,7 +40,7 @@ interface PartitionServicesOptions {
   tables: Tables
   leaderStore: Store
   writers: ReturnType<typeof openWriters>
-  acl: Pick<AccessControl, 'defaultIntention' | 'isReporting' | 'resolver' | 'logins' | 'tokens'>
+  acl: Pick<AccessControl, 'defaultIntention' | 'defaultIntentionPolicy' | 'isReporting' | 'resolver' | 'logins' | 'tokens'>
   ca: CertificateAuthority
   peerings: Peerings
   clock: Clock
@@ -120,6 +120,7 @@ export function partitionServices(config: AgentConfig, options: PartitionService
       appliedFiles: writers.appliedFiles,
       openRestrictions,
       logins: acl.logins,
+      defaultAction: () => acl.defaultIntentionPolicy,
       datacenter,
       clock,
     })

@@ -80,7 +80,7 @@ export function registerSnapshot(program: Command, context: CliContext): void {
     if (Replaced) context.stderr.write(`${withFlags(withCommands(Replaced, Commands), call)}\n`)
   })
     .argument('[file]')
-    .option('--with-deleted', 'also restore the tokens and peerings that this cluster has deleted, and delete those made since the backup')
+    .option('--with-deleted', 'also restore deleted tokens, peerings and partitions, and delete newer tokens and peerings')
   withFormat(snapshot.command('inspect').description('Show what a snapshot contains').argument('[file]')).action(
     async (file: string | undefined, flags: { format: string }) => inspect(fileOf(file === undefined ? [] : [file]), flags.format, context),
   )

@@ -271,6 +271,8 @@ export const visibleCases: VisibleCase[] = [
   { route: '/v1/event/list', rows: (json: Json[]) => json.map(each => [name(each, 'Name'), [`event:read:${name(each, 'Name')}`]]) },
   { route: '/v1/snapshot', needs: ['acl:write'] },
   { method: 'PUT', route: '/v1/snapshot', body: 'none', needs: ['acl:write'] },
+  { method: 'PUT', route: '/v1/operator/generation', body: 'none', needs: ['acl:write'] },
+  { method: 'DELETE', route: '/v1/operator/rollback', needs: ['operator:write'] },
   { route: '/v1/snapshot/key', needs: ['acl:write'] },
   { method: 'PUT', route: '/v1/snapshot/key', body: 'none', needs: ['acl:write'] },
   { route: '/v1/coordinate/nodes', rows: nodes },

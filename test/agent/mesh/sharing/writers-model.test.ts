@@ -289,10 +289,15 @@ async function simulate(seed: number, olderSteps: number, counts: Record<string,
       },
       async restore() {
         if (step < olderSteps || backup.saved.every(({ key }) => !key.startsWith('config/'))) return
-        const plan: any = { replaces: (key: string) => key.startsWith('config/'), takes: () => true }
+        const plan: any = {
+          replaces: (key: string) => key.startsWith('config/'),
+          takes: () => true,
+          restoresPartition: () => true,
+          omittedPartitions: [],
+        }
         const present = new Map((await store.list('')).entries.map(each => [each.key, each]))
         const saved = backup.saved.map(({ key, value }) => ({ key, value: Buffer.from(value) }))
-        for (const ops of (await restoreWrites({ plan, saved, present, datacenter: 'dc1' })).steps)
+        for (const ops of (await restoreWrites({ plan, saved, present, revision: store.revision, datacenter: 'dc1' })).steps)
           if (ops.length > 0) await tables.reached((await store.txn({ ops })).revision)
         revoked.push(...copyOf(backup.revoked))
       },

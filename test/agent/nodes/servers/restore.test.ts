@@ -63,7 +63,9 @@ t.test('new servers take the places of those that were saved', async t => {
   const { file } = one.parts.backup.key
   addToKeyFile(file, readKeyFile(saved.parts.backup.key.file)!)
   const keyProof = new Seal(readKeyFile(file)!).prove(createHash('sha256').update(archive).digest())
-  t.match(await one.parts.backup.restore([archive], { keyProof, isManagement: false }), [/Register these services .*: api on two\.$/])
+  t.match(await one.parts.backup.restore([archive], { keyProof, isManagement: false }), [
+    /If that is lost, register them again: api on two\.$/,
+  ])
   const before = one.parts.tables.node('two').value?.id
   const two = await cluster.start('two')
   t.equal(two.parts.config.nodeId, before)

@@ -10,7 +10,8 @@ const kinds = {
     access-orphaned agent-lost backup-partial certificate-expired certificate-expiring certificate-source certificate-staged
     entry-dormant gateway-down guest-certificate guest-unserved host-rejected member-mismatch not-enforced restore-partial server-down
     upstream-closed upstream-failing backup-missing expired-early import-unshared peer-copied peer-ended peer-held peer-misnamed peer-pending peer-silent share-down
-    share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-skipped file-waiting limit-reached restriction-open names-broken drained`),
+    share-ended share-expiring share-mismatch trust-refused file-differs file-failed file-skipped file-waiting limit-reached restriction-open names-broken drained
+    server-replaced store-rolled-back`),
   /** test/kubernetes/adoption.test.ts applies their fixes. */
   ofPods: words('drain-lost intention-missing name-shared plaintext-allowed plaintext-refused port-closed'),
   /** Their advice has no command, or one that changes nothing. */
@@ -18,7 +19,7 @@ const kinds = {
     app-down app-failing app-slow calls-denied certificate-shared clock-skew gateway-silent guest-failing guest-refused keys-unavailable
     address-unreached app-on-one-host cache-stale import-down import-expiring update-lost memory-small metrics-unserved notify-failing
     security-unchosen
-    proxy-detached proxy-down proxy-silent server-replaced server-silent sessions-missing store-failing store-member-down
+    proxy-detached proxy-down proxy-silent server-silent sessions-missing store-failing store-member-down
     token-refused upstream-failover upstream-refusing upstream-slow target-left instance-ejected peer-unknown failover-omitted connections-remain`),
 }
 
@@ -63,6 +64,7 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
     'peering limit': mention,
     up: 'the token of the sidecars is deleted',
   },
+  'rollback-problems': { evict: 'brought back the deleted token' },
   'server-problems': { 'force-leave': 'removes the lost server' },
   'runtime-problems': { share: 'host-rejected' },
   'member-problems': { share: 'member-mismatch' },
@@ -115,12 +117,14 @@ const advised: Record<string, Record<string, string | { notRun: string }>> = {
   'revocation-text': {
     import: 'a revoked import that a write grants',
     share: mention,
+    unimport: 'reopened the import of',
     unshare: 'a share that a restore keeps closed',
   },
   lift: { unshare: 'a denial of a saved copy', 'intention create': 'a local caller that no intention names' },
   'unshare-local': { unshare: 'a local caller behind a route', unimport: 'a local caller that can call a peer' },
   'restored-apps': { import: mention },
-  'restore-plan': {
+  'restored-partitions': { partition: inError },
+  'restore-notes': {
     'acl mode': 'with another ACL mode',
     evict: 'a restored token',
     invite: 'an offboarded partner returns',
@@ -164,7 +168,7 @@ const testFiles = words(`
   agent/mesh/sharing/excepted-paths e2e/sharing/apply
   e2e/diagnostics/advice e2e/diagnostics/advice-for-servers e2e/sharing/access-reports e2e/security/eviction e2e/security/roots agent/mesh/traffic/lost-servers agent/mesh/traffic/targets
   e2e/diagnostics/outages e2e/security/copied-host e2e/up-join e2e/up-move agent/mesh/dns/loopback agent/mesh/peering/partner-meta
-  e2e/peering/token-mix-ups cli/revocations`)
+  e2e/peering/token-mix-ups cli/revocations agent/state/backup/etcd-recovery`)
 const command =
   /(?<!of |this )isthmus (?!has no )((?:(?:peering|guest|config|snapshot|connect|ca|acl|token|join-token|intention|services) )*[a-z-]+)/g
 const changesNothing = /\b(?:catalog|status|check|top|why|audit|members|operator|guest|read|list|report|instructions|get-config)$/

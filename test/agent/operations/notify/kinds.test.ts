@@ -12,6 +12,7 @@ import { type ProblemKind, problemKinds } from '../../../../src/mesh/diagnostics
 const table = `
   server-replaced      proxy   state   posted
   store-failing        server  state   posted
+  store-rolled-back    server  state   posted
   security-unchosen    server  state   posted
   restore-partial      server  time    posted
   token-refused        server  state   posted

@@ -95,6 +95,7 @@ t.test('nodes that joined the cluster keep their records, unless their CA comes 
       closed: new Map(),
       present: new Map(present.map(each => [each.key, { ...each, createRevision: 1, modRevision: 1 }])),
       isTrusted: true,
+      order: from === 'here' ? 'older' : 'newer',
       keyFile: '/data/cluster-key',
     })
     const chosen = (from: typeof saved, isChosen: (key: string) => boolean) =>

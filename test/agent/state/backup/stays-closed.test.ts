@@ -4,6 +4,8 @@ import { mayImport } from '../../../../src/mesh/authorization/imports.ts'
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import t, { type Test } from 'tap'
+import { issue } from '../../../support/partner-pki.ts'
+import { eventually } from '../../../support/until.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 
 const root = '2b778dd9-f5f1-6f29-b4b4-9a5fa948757a'
@@ -23,16 +25,19 @@ async function scene(t: Test) {
     if (!response.ok) throw new Error(`${response.status} ${text}`)
     return text && JSON.parse(text)
   }
+  const saveArchive = async () => (await request('GET', 'snapshot')).arrayBuffer()
+  const restoreArchive = async (archive: ArrayBuffer, query = '') =>
+    (await send('PUT', `snapshot?format=json${query}`, archive)).Lines.join('\n') as string
   /** Saves a backup, and returns the function that restores it. */
   const save = async () => {
-    const archive = await (await request('GET', 'snapshot')).arrayBuffer()
-    return async (query = '') => (await send('PUT', `snapshot?format=json${query}`, archive)).Lines.join('\n') as string
+    const archive = await saveArchive()
+    return (query = '') => restoreArchive(archive, query)
   }
   const shares = async (query = '') =>
     (await send('GET', `isthmus/shares${query}`)).flatMap((each: any) =>
       each.IsRevoked && !each.Exported ? [] : `${each.Service} ${each.Caller}@${each.Peer} ${each.Access}`,
     )
-  return { ...agent.parts, store: agent.store, request, send, save, shares }
+  return { ...agent.parts, store: agent.store, request, send, save, saveArchive, restoreArchive, shares }
 }
 
 t.test('revoked shares and imports stay closed, and deleted entries and keys return', async t => {
@@ -137,4 +142,68 @@ t.test('deleted tokens return only with --with-deleted, and newer tokens keep th
   t.same(await statuses(), [403, 200], 'a false value brings nothing back')
   await restore('&with-deleted')
   t.same(await statuses(), [200, 403])
+})
+
+t.test("on a new host, Tuesday's backup applies after Monday's, and keeps what that host has changed", async t => {
+  const [lost, next] = [await scene(t), await scene(t)]
+  const create = (at: typeof lost) => at.send('PUT', 'acl/token', { ServiceIdentities: [{ ServiceName: 'web' }] })
+  const [leaked, deletedHere] = [await create(lost), await create(lost)]
+  const joinToken = await lost.send('POST', 'operator/join-token', {})
+  const monday = await lost.saveArchive()
+  await lost.send('POST', 'isthmus/evict', { Name: leaked.AccessorID })
+  await lost.send('DELETE', `operator/join-token/${joinToken.ID}`)
+  const replacement = await create(lost)
+  const tuesday = await lost.saveArchive()
+
+  await next.restoreArchive(monday)
+  await next.send('DELETE', `acl/token/${deletedHere.AccessorID}`)
+  const createdHere = await create(next)
+  const working = async () => {
+    const tokens = Object.entries({ leaked, replacement, deletedHere, createdHere })
+    const responses = await Promise.all(tokens.map(([, each]) => next.request('GET', 'acl/token/self', undefined, each.SecretID)))
+    return tokens.flatMap(([name], at) => (responses[at]!.ok ? name : []))
+  }
+  t.match(await next.restoreArchive(tuesday), `stay deleted: ${deletedHere.AccessorID}`)
+  t.same(await working(), ['replacement', 'createdHere'], 'the changes of both hosts hold')
+  t.same(await next.send('GET', 'operator/join-tokens'), [], 'the revoked join token is gone')
+  t.same(next.tables.revoked().value.length, 1, "the leaked token's certificates are revoked")
+  await next.send('DELETE', `acl/token/${replacement.AccessorID}`)
+  for (const archive of [tuesday, monday]) await next.restoreArchive(archive)
+  t.same(await working(), ['createdHere'], 'both backups now count as older than the host')
+})
+
+t.test('a partner that is newer than the backup keeps its imports, and gains no terms', async t => {
+  const { send, save, shares, tables } = await scene(t)
+  const createGuest = () => send('PUT', 'isthmus/guests/acme', { Callers: [{ Name: 'web', Certificates: [issue('web').cert] }] })
+  await send('PUT', 'config', { Kind: 'proxy-defaults', Name: 'global', Config: { protocol: 'http' } })
+  await send('PUT', 'config', { Kind: 'mesh', Guests: { Domain: 'partners.example' } })
+  await createGuest()
+  await send('PUT', 'isthmus/shares', { Services: ['api', 'db'], Callers: ['web@acme'] })
+  const restore = await save()
+  await send('POST', 'isthmus/offboard', { Peer: 'acme' })
+  await eventually(() => !tables.peering('acme').value)
+  await createGuest()
+  await send('PUT', 'isthmus/shares', { Services: ['api'], Callers: ['web@acme'], Paths: ['/public'] })
+  await send('POST', 'peering/token', { PeerName: 'east' })
+  await send('PUT', 'isthmus/imports', { Services: ['log@east'], Callers: ['web'] })
+
+  t.match(await restore(), /Withheld: api for web@acme, .*: isthmus share api --with web@acme --path \/public$/m)
+  t.same(await shares(), [], "the new guest has none of the former one's shares")
+  t.same(
+    ['web', 'job'].map(caller => mayImport(storedImports(tables), caller, 'log', 'east')),
+    [true, false],
+    'the new peering keeps its imports',
+  )
+})
+
+t.test('the repetition of a failed restore names the copy of the state before the first attempt', async t => {
+  const { send, saveArchive, store } = await scene(t)
+  const archive = await saveArchive()
+  await send('PUT', 'kv/newer', {})
+  const txn = store.txn.bind(store)
+  store.txn = next => (next.ops.some(op => 'key' in op && op.key === 'kv/newer') ? Promise.reject(new Error('disk')) : txn(next))
+  await t.rejects(send('PUT', 'snapshot', archive))
+  store.txn = txn
+  const { copy } = JSON.parse(Buffer.from((await store.get('cluster/restore'))!.value).toString())
+  t.match((await send('PUT', 'snapshot?format=json', archive)).Replaced, `isthmus snapshot restore ${copy}`)
 })

@@ -106,7 +106,7 @@ t.test('records, secrets and indexes are the same after a restart', async t => {
   t.same(await Promise.all(paths.map(path => again(path))), before)
 })
 
-t.test('a restore brings back a deleted partition, and removes a newer one', async t => {
+t.test('a restore leaves a newer partition, and brings back a deleted one only on request', async t => {
   const { admin, url, keysOf } = await cluster(t)
   const { ask } = await newTeam(url, 'team-a')
   await fill(ask, 'saved')
@@ -117,15 +117,17 @@ t.test('a restore brings back a deleted partition, and removes a newer one', asy
   await eventually(async () => (await admin('partition/team-a')).status === 404)
   const newer = await newTeam(url, 'team-b')
   await fill(newer.ask, 'newer')
-  const restored = await fetch(`${url}/v1/snapshot`, { method: 'PUT', headers, body: archive })
-  t.match(restored.headers.get('x-isthmus-note') ?? (await restored.text()), /were deleted with all that was in them: team-b/)
+  const restore = async (query = '') => (await fetch(`${url}/v1/snapshot${query}`, { method: 'PUT', headers, body: archive })).text()
+  t.match(await restore(), /stay as they are: team-b\.\n.*stay deleted: team-a\.[^]*--with-deleted/)
+  t.same(await keysOf('team-a'), [], 'the deleted partition has no records')
+  await must(admin('PUT partition', { Name: 'team-a' }))
+  t.match(await restore('?with-deleted'), /nothing was restored, .* isthmus partition delete team-a --force/, 'a taken name is refused')
+  await must(admin('DELETE partition/team-a?force'))
+  await eventually(async () => (await admin('partition/team-a')).status === 404)
+  await restore('?with-deleted')
   t.equal((await ask('kv/a/x?raw')).text, 'saved')
   t.match(await must(ask('peerings')), [{ Name: 'east' }, { Name: 'saved' }])
-  t.equal((await newer.ask('kv/a/x')).status, 403)
-  t.same(
-    (await keysOf('team-b')).filter(key => !key.startsWith('floor/')),
-    [],
-  )
+  t.equal((await newer.ask('kv/a/x?raw')).text, 'newer', 'the newer partition keeps its data and its token')
   await must(ask('PUT catalog/deregister', { Node: 'n1' }))
   await eventually(async () => (await must(ask(`session/info/${ID}`))).length === 0)
 })

@@ -96,6 +96,10 @@ class EtcdStore implements Store {
     return this.#feed.revision
   }
 
+  get rollbacks(): number {
+    return this.#feed.rollbacks
+  }
+
   get lagMs(): number {
     return this.#confirmation.lagMs
   }

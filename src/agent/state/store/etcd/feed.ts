@@ -20,7 +20,7 @@ import { chooseCluster, type ChoiceOptions } from './cluster-choice.ts'
 import { entryOf, onlyAdds, readContents, type Contents } from './contents.ts'
 import { findDeletedPrefixes } from './deleted-prefixes.ts'
 import { reasonOf } from './errors.ts'
-import { headIn, judgeHistory, type Head, type Verdict } from './history.ts'
+import { headIn, isSameHead, judgeHistory, type Head, type Verdict } from './history.ts'
 import type { KeyRange } from './key-space.ts'
 import { Mirror, type MirroredEntry } from './mirror.ts'
 import { hasRevision, put, readValue } from './requests.ts'
@@ -66,6 +66,8 @@ export class Feed {
   bytes = 0
   /** Number of full reads of the store. Writes that a full read skips over are never reported as events. */
   readings = 0
+  /** Number of full reads that found an earlier state than the mirror had. */
+  rollbacks = 0
   /** The error that prevents the etcd watch from running. It is a `MeshError` if etcd responds but an operator has to act. */
   failure: unknown
   #cluster: bigint | undefined
@@ -207,6 +209,8 @@ export class Feed {
   async #readAgain(): Promise<void> {
     const { connection, keys, logger } = this.#options
     let contents = await readContents(connection, keys, this.mirror)
+    // In one history, the newest write is either the known one or a later one.
+    if (contents.head.revision <= this.seen && !isSameHead(contents.head, this.head)) this.rollbacks += 1
     const isCompacted = this.#verdict === 'compacted'
     const isKept = () => contents.revisions.toStore(contents.seen) >= this.revision && onlyAdds(contents, this.mirror, this.revision)
     if (!isCompacted || !isKept()) {

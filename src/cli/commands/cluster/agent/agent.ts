@@ -83,7 +83,7 @@ export function registerAgent(program: Command, context: CliContext): void {
       new Option('--save-snapshot <file>', 'save the data of this stopped server to a file, and exit').conflicts('restoreSnapshot'),
     )
     .option('--restore-snapshot <file>', 'replace the data of this stopped server with a snapshot, and exit')
-    .option('--with-deleted', 'with --restore-snapshot: also restore the tokens and peerings that this cluster has deleted')
+    .option('--with-deleted', 'with --restore-snapshot: also restore the tokens, peerings and partitions that this cluster has deleted')
   withSettingFlags(command)
   command.action(async (flags: AgentFlags) => {
     const sources = {

@@ -14,6 +14,23 @@ export function registerOperator(program: Command, context: CliContext): void {
   registerAutopilot(operator, context)
   registerUsage(operator, context)
   registerKey(operator, context)
+  registerRecovery(operator, context)
+}
+
+function registerRecovery(operator: Command, context: CliContext): void {
+  const raise = 'Make proxies, agents and peers accept this server after they have seen a later one'
+  agentCommand(operator, 'raise-generation', raise, context, async call => {
+    const query = { after: call.args[0] }
+    const { Generation } = await doing('raising the generation', call.client.json('PUT', '/v1/operator/generation', { query }))
+    say(
+      context,
+      `The generation is ${Generation} now. Proxies, agents and peers accept this server when they next connect, and then refuse the other one`,
+    )
+  }).argument('<generation>', 'the generation that they have seen, as "isthmus check" names it')
+  agentCommand(operator, 'acknowledge-rollback', 'Accept the access that a restore of etcd has brought back', context, async call => {
+    const wasReported = await doing('acknowledging the restore of etcd', call.client.json('DELETE', '/v1/operator/rollback'))
+    say(context, wasReported ? 'Acknowledged the restore of etcd' : 'No restore of etcd is reported')
+  })
 }
 
 function registerRaft(operator: Command, context: CliContext): void {

@@ -5,6 +5,8 @@
  */
 import { pipeline } from 'node:stream'
 import { type AdviceText, commandsIn, plainText } from '../../../../../lib/text/advice.ts'
+import { MeshError } from '../../../../../lib/errors.ts'
+import { maxGeneration } from '../../../../state/catalog/generation.ts'
 import { isHostOfUp } from '../../../../../mesh/catalog/single-host.ts'
 import type { RestoreReport } from '../../../../../wire/sharing/access-report.ts'
 import { watchFiles } from '../../../../operations/access/restored-files.ts'
@@ -69,6 +71,13 @@ async function latest({ agent }: ServerCall) {
   return json({ SavedAt: latestBackup && new Date(latestBackup.atMs).toISOString(), Failure: scheduleFailure })
 }
 
+async function raiseGeneration({ agent, query }: ServerCall) {
+  const seen = Number(query.get('after') || Number.NaN)
+  if (!(Number.isInteger(seen) && seen >= 0 && seen <= maxGeneration))
+    throw new MeshError('bad-request', 'the generation must be the number that "isthmus check" or the log of a proxy names')
+  return json({ Generation: await agent.backup.raiseGeneration(seen) })
+}
+
 function key(call: ServerCall) {
   refusePeer(call, shared)
   const { file, id } = call.agent.backup.key
@@ -91,6 +100,17 @@ export const snapshotRoutes: Route[] = [
     needs: permission('operator', 'read'),
     what: 'returns the time of the latest backup',
     handler: latest,
+  }),
+  route('PUT', '/v1/operator/generation', {
+    needs: permission('acl', 'write'),
+    takes: ['after'],
+    what: 'begins a later generation than `after`, so that proxies, agents and peers accept this server',
+    handler: raiseGeneration,
+  }),
+  route('DELETE', '/v1/operator/rollback', {
+    needs: permission('operator', 'write'),
+    what: 'acknowledges a restore of etcd, and returns whether one was reported',
+    handler: async ({ agent }: ServerCall) => json(await agent.backup.acknowledgeRollback()),
   }),
   route('GET', '/v1/snapshot', {
     needs: permission('acl', 'write'),

@@ -160,7 +160,8 @@ async function snapshot(call: Call): Promise<RawReply> {
     throw tooOld(call)
   }
   const [trustDomain, generation] = call.header(heldGenerationHeader)?.split(' ') ?? []
-  if (trustDomain === call.agent.ca.trustDomain && Number(generation) > call.unfiltered.generation) traffic.refusals.noteReplaced()
+  if (trustDomain === call.agent.ca.trustDomain && Number(generation) > call.unfiltered.generation)
+    traffic.refusals.noteReplaced(Number(generation))
   const isLocalProxy = isOnHostOfAgent(call)
   if (isLocalProxy && call.unfiltered.serviceOf(node, proxyId)?.runsElsewhere)
     throw new MeshError(

@@ -126,8 +126,9 @@ function formOf(keyword: string, parts: string[], suffix: string[], match: ZoneM
       return { form: keyword, service: parts.at(-1)!, ...withoutPeer(locality) }
     }
     case 'virtual': {
+      // In Consul 2, `grpc.api.virtual` names a port of `api`. Ignoring the first label would send that call to another port.
       const locality = parseLocality(suffix, 'peer')
-      return locality && parts.length > 0 ? { form: 'virtual', service: parts.at(-1)!, ...locality } : unknown
+      return locality && parts.length > 0 ? { form: 'virtual', service: parts.join('.'), ...locality } : unknown
     }
     case 'node': {
       const locality = parseLocality(suffix, 'datacenter')

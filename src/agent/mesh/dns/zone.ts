@@ -136,7 +136,7 @@ export class Zone {
         // Return the address record for any query type. As in Consul, the labels left of the zone are in lower case in the record's name.
         const name = `${match.rest.join('.')}.${match.domain}`
         const record = address === undefined ? undefined : addressRecord(name, address, this.#nodeTtl)
-        return { ...empty(topics), answer: record ? [record] : [] }
+        return record ? { ...empty(topics), answer: [record] } : this.nameError(match, topics)
       }
       case 'address': {
         const record = addressRecord(form.name, form.address, this.#nodeTtl)!

@@ -29,11 +29,17 @@ const noIngress: Difference = {
   ours: { rcode: 'NXDOMAIN', ...nothing, authority: soa },
 }
 const hasNamesBelow: Difference = { why: 'RFC 8020: NXDOMAIN would deny all names below it, too', ours: { rcode: 'NOERROR' } }
+const noVirtualName: Difference = { why: 'a sidecar answers the same', ours: { rcode: 'NXDOMAIN', authority: soa } }
 const keepsOpt = 'RFC 6891, section 6.1.1: a query with OPT gets a reply with OPT, even if it is truncated'
 
 const differences: Record<string, Difference> = {
   'service/no-name': hasNamesBelow,
   'zone/a-apex': hasNamesBelow,
+  'virtual/dc': noVirtualName,
+  'virtual/missing': noVirtualName,
+  'peer/virtual-missing': noVirtualName,
+  'peer/virtual-plain': noVirtualName,
+  'peer/virtual-unknown-peer': noVirtualName,
   'ingress/a': noIngress,
   'ingress/srv': noIngress,
   'query/peer-failover-srv': {

@@ -71,6 +71,7 @@ void t.test('names become forms', async t => {
     ['q.query.east.peer.consul', a, unknown],
     ['query.consul', a, unknown],
     ['web.virtual.consul', a, { form: 'virtual', service: 'web', ...here }],
+    ['grpc.web.virtual.consul', a, { form: 'virtual', service: 'grpc.web', ...here }],
     ['web.virtual.east.consul', a, { form: 'virtual', service: 'web', datacenter: '', peer: 'east' }],
     ['web.virtual.east.peer.consul', a, { form: 'virtual', service: 'web', datacenter: '', peer: 'east' }],
     ['web.virtual.dc1.dc.consul', a, { form: 'virtual', service: 'web', datacenter: 'dc1', peer: '' }],

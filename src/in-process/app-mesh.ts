@@ -112,7 +112,7 @@ export class AppMesh implements RunningMesh, UpstreamPorts {
   addressFor(host: string): string {
     if (!this.#hasHook) hookConnections(this, { standInsOnly: true })
     this.#hasHook = true
-    return standInFor(parseMeshName(host, this.place)!)
+    return standInFor(parseMeshName(host, this.place)!, { isService: true })
   }
 
   callerOf(socket: Pick<Socket, 'remoteAddress' | 'remotePort'>, xfcc: string | undefined): Caller | undefined {

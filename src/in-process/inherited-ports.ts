@@ -85,12 +85,12 @@ export function passPortsOn(upstreams: Iterable<NamedPort & { name: string }>, p
  * Builds the environment variables for children. If the imported hosts do not fit into a variable, they are written to a file. They cannot
  * be left out, because a child would then resolve these names in public DNS and bypass the mesh.
  */
-function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localHosts }: Place): Record<string, string> {
-  const place = { partition, datacenter, importedHosts, localHosts }
+function variablesOf(rows: Row[], { partition, datacenter, importedHosts, localHosts, namedPorts }: Place): Record<string, string> {
+  const place = { partition, datacenter, importedHosts, localHosts, namedPorts }
   const fits = (value: object) => JSON.stringify(value).length <= maxLength
   if (!fits(place)) promisedFile ??= makeFile()
   try {
-    if (promisedFile && (rows.length > 0 || importedHosts))
+    if (promisedFile && (rows.length > 0 || importedHosts || namedPorts))
       replaceFile(promisedFile, JSON.stringify({ rows, place } satisfies Passed), 0o600, { durable: false })
   } catch {
     // The disk is full, or the directory was removed. The write is tried again with the next plan.

@@ -5,6 +5,8 @@
 import dns from 'node:dns'
 import { syncBuiltinESMExports } from 'node:module'
 import { Server, Socket } from 'node:net'
+import { portsOf } from '../mesh/names/named-ports.ts'
+import { names } from '../mesh/snapshot/resource-names.ts'
 import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
 import { memoryEndOf } from './memory-socket.ts'
 import { nameOfStandIn, standInFor } from './stand-ins.ts'
@@ -63,7 +65,7 @@ export function hookLookups(ports: UpstreamPorts): void {
   const nameIn = ([host]: unknown[]) => (typeof host === 'string' ? meshNameIn(host, ports) : undefined)
   const wantsAll = ([, options]: unknown[]) => (options as { all?: boolean } | undefined)?.all === true
   const addressOf = async (name: UpstreamName) => {
-    const found = ports.named(name) ?? (await ports.resolve(name))
+    const found = portsOf(names.of(name), ports.place) ?? ports.named(name) ?? (await ports.resolve(name))
     if (typeof found === 'string') throw unknownName(name, found)
     return { address: standInFor(name), family: 4 }
   }

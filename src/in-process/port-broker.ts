@@ -23,7 +23,7 @@ function sendHosts(socket: Socket, resolver: NameResolver): void {
   const send = () => {
     if (resolver.self === self || socket.writableLength > 0) return
     self = resolver.self
-    const line = `${JSON.stringify({ importedHosts: self?.importedHosts, localHosts: self?.localHosts })}\n`
+    const line = `${JSON.stringify({ importedHosts: self?.importedHosts, localHosts: self?.localHosts, namedPorts: self?.namedPorts })}\n`
     if (self && line !== sent) socket.write((sent = line))
   }
   const timer = setInterval(send, limits.hostsEveryMs).unref()

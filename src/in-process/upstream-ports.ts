@@ -7,6 +7,8 @@ import { TLSSocket } from 'node:tls'
 import { handleOf, hasOnread } from '../lib/node-internals/handles.ts'
 import { isLoopbackHost } from '../lib/net/address.ts'
 import { hostOf, parseForeignServiceName, parseMeshName, type Place } from '../mesh/plan/mesh-names.ts'
+import { keyAtPort } from '../mesh/names/named-ports.ts'
+import { names } from '../mesh/snapshot/resource-names.ts'
 import { shown } from '../mesh/names/service-name.ts'
 import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
 import { dialledVirtualAddress } from '../proxy/by-name/dialled-address.ts'
@@ -14,7 +16,7 @@ import type { UpstreamPort } from '../proxy/outbound/outbound.ts'
 import type { ListenAddress } from '../proxy/sockets/listener.ts'
 import { deferConnect } from './deferred-connect.ts'
 import { connectFromApp } from './memory-socket.ts'
-import { nameOfStandIn } from './stand-ins.ts'
+import { isServiceStandIn, nameOfStandIn } from './stand-ins.ts'
 
 /** The options of `net.connect` that name the destination. */
 export interface Destination {
@@ -69,7 +71,10 @@ export function takeConnection(socket: Socket, destination: Destination, ports: 
   const { path } = destination
   const host = destination.host || 'localhost'
   const port = Number(destination.port)
-  const name = path ? undefined : (nameOfStandIn(host) ?? nameOfAddress(host) ?? meshNameIn(host, ports))
+  const dialled = path ? undefined : (nameOfStandIn(host) ?? nameOfAddress(host) ?? meshNameIn(host, ports))
+  const key = dialled && (isServiceStandIn(host) ? names.of(dialled) : keyAtPort(names.of(dialled), port, ports.place))
+  if (typeof key === 'object') return fail(socket, Object.assign(new Error(key.text), { code: 'ECONNREFUSED' }))
+  const name = key === undefined ? undefined : names.parse(key)
   const upstream = name ? ports.named(name) : path ? ports.atPath(path) : ports.at(host, port)
   const lacksPort = (found: NamedPort) => found.isOnDemand === true && !found.isBound() && needsHandle(socket)
   if (upstream !== undefined && !lacksPort(upstream)) return connectTo(upstream, name, socket, destination)

@@ -75,6 +75,28 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
     t.equal((await globex.exec('curl', '-s', '-m', '2', `http://${address}`)).stdout, '', 'another machine gains no access')
   })
 
+  await t.test('an imported host has a service for each port', async t => {
+    const file = join(temporaryDirectory('files'), 'imports.yaml')
+    const apply = (web: string, db: string) => {
+      writeFileSync(file, `imports: [{ service: db@acme, host: [${db}] }, { service: web@acme, host: [${web}] }]`)
+      return vendor.run(`apply ${file}`)
+    }
+    await apply('git.acme.example', '')
+    await t.resolves(answers('http://git.acme.example:81', 'acme'), 'a host without ports leads to its service at every port')
+    const applied = await apply('"git.acme.example:80"', '"git.acme.example:22"')
+    t.match(applied, { code: 0, stdout: /^(?!.*outside the mesh)/s }, 'a file gives it ports, and it never leaves the mesh')
+    await t.resolves(until('any other port is refused', async () => (await curl('http://git.acme.example:81')) === ' 000'))
+    for (const port of [80, 22]) await t.resolves(answers(`http://git.acme.example:${port}`, 'acme'), `port ${port} is served`)
+    const own = await curl('http://git.acme.example', '-d', '', '-H', 'Origin: http://git.acme.example')
+    t.equal(own, 'acme 200', "the app's own pages may call it")
+    t.match(await vendor.must('status'), 'git.acme.example:22')
+    t.match(await vendor.run('check'), { code: 0 }, 'the names count as working')
+    await vendor.must('unimport db@acme --host git.acme.example:22')
+    t.equal(await curl('http://git.acme.example:22'), ' 000', 'unimport removes one port')
+    t.equal(await curl('http://git.acme.example'), 'acme 200', 'and leaves the other')
+    await vendor.must('unimport web@acme --host git.acme.example:80')
+  })
+
   await t.test('without root, a lookup gives the imported port', async t => {
     t.match(unprivileged.log(), 'Without root, --dns only answers queries on loopback')
     await vendor.must('share api --app 3000 --with globex')

@@ -7,7 +7,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { importListsOf, mayImport } from '../authorization/imports.ts'
 import { hostService } from '../catalog/single-host.ts'
 import { emptyImports, type ImportedService, type ImportedServices } from '../config/imported-services.ts'
-import { hostKey } from '../names/imported-hosts.ts'
+import { storedHost } from '../names/imported-hosts.ts'
 import { isSameName } from '../names/service-name.ts'
 import {
   coveringImports,
@@ -90,7 +90,7 @@ export function demandListed(entries: readonly ImportedServices[], withdrawal: W
   const [missing] = [
     ...services.filter(name => !listedServices.some(each => isSameName(each, name))).map(name => `service ${name}`),
     ...callers.filter(name => !hasCaller(name)).map(name => `such caller ${name}`),
-    ...hosts.filter(host => !own.some(item => item.hosts?.includes(hostKey(host)))).map(host => `such host ${host}`),
+    ...hosts.filter(host => !own.some(item => item.hosts?.includes(storedHost(host)))).map(host => `such host ${host}`),
   ]
   if (missing)
     throw new MeshError(

@@ -54,7 +54,6 @@ export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; n
     case 'service-intentions':
       return [{ resource: 'intention', access: 'write', name }]
     case 'service-defaults':
-      return [{ resource: 'service', access: 'write', name }]
     case 'service-resolver':
     case 'service-router':
     case 'service-splitter': {
@@ -69,11 +68,13 @@ export function writePermissions(entry: ConfigEntry | { kind: ConfigEntryKind; n
   }
 }
 
-/** Returns the services of this partition that a router, splitter or resolver refers to. Local ACL rules do not name a peer's services. */
+/** Returns the services of this partition that an entry sends calls to. Local ACL rules do not name a peer's services. */
 function relatedServices(entry: ConfigEntry, own: string): string[] {
   const named = (targets: readonly ({ service?: string; peer?: string; partition?: string } | undefined)[]) =>
     targets.flatMap(target => (target === undefined || target.peer || otherPartition(target.partition, own) ? [] : target.service || []))
   switch (entry.kind) {
+    case 'service-defaults':
+      return named(entry.virtualPorts ?? [])
     case 'service-router':
       return named((entry.routes ?? []).map(each => each.destination))
     case 'service-splitter':

@@ -40,6 +40,13 @@ const otherAppPorts = new Set([139, 389, 445, 636, 1883, 3268, 3269, 8883])
 
 const refusal = (text: string) => new MeshError('bad-request', `The app's address ${text}.`)
 
+/** Returns the port that a client dials for a URL. Undefined if the URL has none, and its scheme has no known default. */
+export function portOfUrl(text: string): number | undefined {
+  const url = URL.parse(text)
+  const scheme = url?.protocol.slice(0, -1).replace(/^ws/, 'http') ?? ''
+  return url?.port ? Number(url.port) : schemes.get(aliases.get(scheme) ?? scheme)?.port
+}
+
 export function parseAppUrl(given: string, { isLenient = false } = {}): AppUrl {
   const text = given
     .trim()

@@ -2,6 +2,7 @@
  * Config entries: settings for a whole admin partition. This file has the schema of each kind and parses entries; rules between fields are in
  * config-entry-check.ts.
  */
+import { VirtualPort } from './virtual-ports.ts'
 import { noNamespaces } from '../names/partition-name.ts'
 import * as z from 'zod'
 import { multiError, type ErrorCode } from '../../lib/errors.ts'
@@ -66,6 +67,7 @@ export const ServiceDefaults = z.object({
   externalSni: z.string().optional(),
   upstreamConfig: z.object({ overrides: z.array(upstreamConfig).optional(), defaults: upstreamConfig.optional() }).optional(),
   destination: z.object({ addresses: z.array(z.string()).optional(), port: z.number().int().optional() }).optional(),
+  virtualPorts: z.array(VirtualPort).optional(),
   maxInboundConnections: z.number().int().optional(),
   rateLimits: RateLimits.optional(),
   localConnectTimeoutMs: z.number().int().optional(),

@@ -4,7 +4,7 @@
  * capture a domain by naming a service after it.
  */
 import * as z from 'zod'
-import { hostKey, servicePlaceholder } from '../names/imported-hosts.ts'
+import { servicePlaceholder, splitHost, storedHost } from '../names/imported-hosts.ts'
 import { peerNamePattern } from '../names/service-name.ts'
 import { nameKey } from '../names/service-name.ts'
 import { indexes } from './entry-members.ts'
@@ -62,7 +62,7 @@ function normaliseItem({ name, callers, hosts, allowedOrigins }: ImportedService
   return {
     name,
     callers: [...new Set(callers)],
-    ...(hosts?.length && { hosts: hosts.map(hostKey) }),
+    ...(hosts?.length && { hosts: hosts.map(storedHost) }),
     ...(allowedOrigins?.length && { allowedOrigins: [...new Set(allowedOrigins)] }),
   }
 }
@@ -115,12 +115,16 @@ function serviceProblem({ name, callers, hosts = [] }: ImportedService, peer: st
   return undefined
 }
 
-function hostProblem(host: string, service: string): string | undefined {
+function hostProblem(text: string, service: string): string | undefined {
+  const { host, port } = splitHost(text)
   const isPattern = host.startsWith(servicePlaceholder)
+  if (port !== undefined && (port < 1 || port > 65_535)) return 'needs a port between 1 and 65535'
+  if (port !== undefined && (isPattern || service.endsWith('*')))
+    return 'cannot have a port together with a pattern; name one host and one service'
   const domain = isPattern ? host.slice(servicePlaceholder.length) : host
   if (/[{}*]/.test(domain)) return 'is not a valid pattern: {service} must be the whole first label, as in {service}.west.example'
   if (addressPattern.test(domain)) return 'is an IP address; give a host name'
-  if (!hostPattern.test(domain)) return 'is not a host name; give it without a scheme, port or path'
+  if (!hostPattern.test(domain)) return 'is not a host name; write HOST or HOST:PORT, without a scheme, a path or a range of ports'
   if (/(?:^|\.)(?:consul|localhost)$/.test(domain)) return 'is in a reserved domain (consul, localhost); choose another domain'
   if (!isPattern) return service.endsWith('*') ? `cannot name all of ${service}; use a pattern such as {service}.${host}` : undefined
   if (registryPattern.test(domain))

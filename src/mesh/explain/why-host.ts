@@ -1,10 +1,10 @@
 /**
- * The steps of `why` for a call that is addressed by URL. They check the URL's scheme, and its host if an `imported-services` entry defines
- * that host.
+ * The steps of `why` for a call that is addressed by URL. They check the URL's scheme, its host if an `imported-services` entry defines that
+ * host, and its port if the name lists ports.
  */
 import { names } from '../snapshot/snapshot.ts'
 import type { SidecarPlan } from '../plan/plan.ts'
-import { parseImportedHost } from '../plan/mesh-names.ts'
+import { hostOf, parseImportedHost } from '../plan/mesh-names.ts'
 import { isHttpLike } from '../config/protocol.ts'
 import { shown } from '../names/service-name.ts'
 import type { Provenance, ServiceName, WhyStep } from './why-report.ts'
@@ -13,6 +13,8 @@ import type { CallerFacts } from './why-scene.ts'
 export interface DialledName {
   /** The URL's host, if an `imported-services` entry defines it. */
   importedHost: string | undefined
+  /** The URL's host and port, if the name lists ports. */
+  hostPort?: string | undefined
   /** True if the app makes its own TLS connection. */
   isTls: boolean
   /** Returns whether a sidecar is an Envoy. */
@@ -20,7 +22,7 @@ export interface DialledName {
 }
 
 export function hostStep(
-  { importedHost: host = '', isEnvoy }: DialledName,
+  { importedHost: host = '', hostPort, isEnvoy }: DialledName,
   to: ServiceName,
   caller: CallerFacts,
   from: Provenance[],
@@ -36,7 +38,14 @@ export function hostStep(
       `${caller.proxyId} is an Envoy, which serves no DNS, so ${host} is resolved outside the mesh`,
       `use a sidecar of isthmus, or list ${shown(to)} as an upstream`,
     )
-  return { step: 'host', state: 'ok', text: `${host} is an imported host of ${shown(to)}`, from }
+  return { step: 'host', state: 'ok', text: `${hostPort ?? host} is an imported host of ${shown(to)}`, from }
+}
+
+/** The step for a name whose `service-defaults` list ports. */
+export function portStep({ hostPort, isEnvoy }: DialledName, to: ServiceName, { node, proxyId }: CallerFacts): WhyStep {
+  if (!isEnvoy(node, proxyId)) return { step: 'host', state: 'ok', text: `${hostPort} leads to ${shown(to)}, by its VirtualPorts` }
+  const text = `${proxyId} is an Envoy, which ignores VirtualPorts, so ${hostPort} does not lead to ${shown(to)}`
+  return { step: 'host', state: 'failed', code: 'host-not-enforced', text, next: `call ${hostOf(to)}, or use a sidecar of isthmus` }
 }
 
 /** A sidecar parses the requests to an HTTP service, which it cannot do inside the app's TLS. */

@@ -19,7 +19,7 @@ import { serviceId } from '../names/spiffe.ts'
 import { originText, type Origin } from './edge-admission.ts'
 import { consentStep, endedStep } from './why-consent.ts'
 import { explainEdge, type EdgeFacts } from './why-edge.ts'
-import { hostStep, ownTlsStep, type DialledName } from './why-host.ts'
+import { hostStep, ownTlsStep, portStep, type DialledName } from './why-host.ts'
 import { explainIntentions, type CalledSidecar, explainCalledName } from './why-intentions.ts'
 import type { Located } from './why-kubernetes.ts'
 import { explainLink } from './why-linked.ts'
@@ -161,6 +161,7 @@ class Explanation {
     if (edge && origin) return this.#fromClient(edge, origin, plan)
     const { dialled, located } = this.#question
     if (dialled?.importedHost) this.#add(hostStep(dialled, destination, caller, this.#from(`imported-services/${destination.peer}`)))
+    else if (dialled?.hostPort) this.#add(portStep(dialled, destination, caller))
     if (edge) this.#add(explainEdge(edge, destination))
     else if (located) this.#add(located.step)
     else this.#upstream(caller)
@@ -296,8 +297,9 @@ class Explanation {
 
   #upstream({ upstream, proxyId, index, plan, dialled }: CallerFacts): void {
     const { destination, source } = this.#question
+    const host = this.#question.dialled?.hostPort ?? this.#question.dialled?.importedHost ?? hostOf(destination)
     if (upstream === undefined && plan.self.hostWide?.isCaptured && plan.names.has(names.of(destination).toLowerCase())) {
-      const text = `the programs of the host call ${this.#question.dialled?.importedHost ?? hostOf(destination)} by name, with isthmus up --dns`
+      const text = `the programs of the host call ${host} by name, with isthmus up --dns`
       return this.#add({ step: 'upstream', state: 'ok', text })
     }
     if (upstream === undefined && (this.#question.isByName || plan.self.transparent)) {
@@ -307,7 +309,7 @@ class Explanation {
       return this.#add({
         step: 'upstream',
         state: 'ok',
-        text: `the app calls ${this.#question.dialled?.importedHost ?? hostOf(destination)} by name; ${how}`,
+        text: `the app calls ${host} by name; ${how}`,
       })
     }
     const queried = plan.upstreams.get(names.queried(destination.service))?.resource

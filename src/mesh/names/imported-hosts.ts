@@ -13,6 +13,25 @@ export interface ImportedHost {
   peer: string
   /** Service name in lower case. It ends in `*` if and only if `host` is a pattern. */
   service: string
+  /** Set if only this port of the host leads to the service. A proxy gets such hosts in another form (host-ports.ts). */
+  port?: number
+}
+
+/** Splits an item of `Hosts`, which is `HOST` or `HOST:PORT`. */
+export function splitHost(text: string): Pick<ImportedHost, 'host' | 'port'> {
+  const [, host, port] = /^([^:]*):(\d+)$/.exec(text) ?? []
+  return host === undefined ? { host: text } : { host, port: Number(port) }
+}
+
+/** The reverse of `splitHost`. */
+export function hostText({ host, port }: Pick<ImportedHost, 'host' | 'port'>): string {
+  return port === undefined ? host : `${host}:${port}`
+}
+
+/** Returns an item of `Hosts` as it is stored and compared. */
+export function storedHost(text: string): string {
+  const { host, port } = splitHost(text)
+  return hostText({ host: hostKey(host), port })
 }
 
 /** Returns a host name as it is stored and compared: in lower case, and without the trailing dot. */
@@ -45,11 +64,11 @@ export function serviceOfHost(
   return found && { service, peer: found.peer, isPattern: true }
 }
 
-/** The hosts that lead to a service. A pattern is filled in, unless `service` itself ends in `*`. */
+/** The hosts that lead to a service, with their ports. A pattern is filled in, unless `service` itself ends in `*`. */
 export function hostsOfService(hosts: readonly ImportedHost[], { service, peer }: { service: string; peer: string }): string[] {
   return hosts
     .filter(each => each.peer === peer && coversService(each.service, service))
-    .map(({ host }) => (service.endsWith('*') ? host : host.replace('{service}', () => service)))
+    .map(each => (service.endsWith('*') ? each.host : hostText(each).replace('{service}', () => service)))
 }
 
 /** The domain that a resolver must route to the sidecar for this host. */

@@ -8,9 +8,9 @@ import { otherPartition, partitionOf } from '../names/partition-name.ts'
 import { nameKey } from '../names/service-name.ts'
 import type { Self, UpstreamName } from '../snapshot/snapshot.ts'
 
-/** The caller's datacenter and partition, and the imported host names that it knows. */
+/** The caller's datacenter and partition, and the imported hosts and names with ports that it knows. */
 export type Place = Pick<Self, 'partition' | 'datacenter'> & HostNames
-export type HostNames = Pick<Self, 'importedHosts' | 'localHosts'>
+export type HostNames = Pick<Self, 'importedHosts' | 'localHosts' | 'namedPorts'>
 
 const ofCluster = /^(.+)\.virtual(?:\.([^.]+)(?:\.peer)?)?\.consul\.?$/
 const ofPartition = /^(.+)\.(virtual|service)(?:\.default\.ns)?\.([^.]+)\.ap(?:\.([^.]+)\.dc)?\.consul\.?$/

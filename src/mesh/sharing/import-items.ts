@@ -5,7 +5,7 @@ import type { Upstream } from '../catalog/service.ts'
 import { hostService } from '../catalog/single-host.ts'
 import type { ImportedService, ImportedServices, ImportException } from '../config/imported-services.ts'
 import { pagesText } from '../match/allowed-origin.ts'
-import { coversService, hostKey } from '../names/imported-hosts.ts'
+import { coversService, splitHost, storedHost } from '../names/imported-hosts.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import { type Difference, type Statement, differences } from './differences.ts'
 
@@ -46,13 +46,18 @@ export function withEntries(entries: readonly ImportedServices[], edited: readon
   return [...entries.filter(entry => !edited.some(each => each.name === entry.name)), ...edited]
 }
 
+/** True if `hosts` give a port to `former`, a host without one. They then replace it, in one write, so that it never resolves publicly. */
+export function isReplacedHost(former: string, hosts: readonly string[]): boolean {
+  return hosts.map(storedHost).some(each => each !== former && splitHost(each).host === former)
+}
+
 export function withImport(items: readonly ImportedService[], name: string, { callers = [], hosts = [] }: ImportParts): ImportedService[] {
   const before = items.find(each => isSameName(each.name, name))
   const item = {
     ...before,
     name: before?.name ?? name,
     callers: [...new Set([...(before?.callers ?? []), ...callers])],
-    hosts: [...new Set([...(before?.hosts ?? []), ...hosts.map(hostKey)])],
+    hosts: [...new Set([...(before?.hosts ?? []).filter(each => !isReplacedHost(each, hosts)), ...hosts.map(storedHost)])],
   }
   return before ? items.map(each => (each === before ? item : each)) : [...items, item]
 }
@@ -74,7 +79,7 @@ export function withOrigins(items: readonly ImportedService[], name: string, ori
 export function withoutParts(item: ImportedService, parts: ImportParts): ImportedService[] {
   const isRemoved = (caller: string) => parts.callers?.includes(caller) ?? !parts.hosts
   const callers = item.callers.filter(each => !isRemoved(each))
-  const hosts = (item.hosts ?? []).filter(each => !parts.hosts?.map(hostKey).includes(each))
+  const hosts = (item.hosts ?? []).filter(each => !parts.hosts?.map(storedHost).includes(each))
   const endsForHost = isRemoved(hostService) || (isRemoved('*') && !callers.includes(hostService))
   return unlessEmpty({ ...item, callers, hosts, allowedOrigins: endsForHost ? [] : item.allowedOrigins })
 }

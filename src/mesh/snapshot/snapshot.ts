@@ -37,6 +37,17 @@ const Consent = ImportedServices.pick({ name: true, services: true, allPeers: tr
     .optional(),
 })
 
+/** A name that leads to a service for each listed port, and refuses all other ports (mesh/names/named-ports.ts). */
+const NamedPorts = z.object({
+  /** The upstream name that `host` is parsed into. */
+  name: z.string(),
+  host: z.string(),
+  /** All virtual addresses that an app may have for the name. DNS answers with the first. */
+  addresses: z.array(z.string()),
+  ports: z.array(z.object({ port: z.number().int(), upstream: z.string() })),
+})
+export type NamedPorts = z.infer<typeof NamedPorts>
+
 /** The proxy's identity and how it serves its app. Gateways have no app and no intentions. */
 export const Self = z.object({
   proxyId: z.string(),
@@ -158,6 +169,7 @@ export const Self = z.object({
   importedHosts: z.array(z.object({ host: z.string(), peer: z.string(), service: z.string() })).optional(),
   /** Names of local Kubernetes Services that match a pattern of `importedHosts`, and win over it. */
   localHosts: z.array(z.string()).optional(),
+  namedPorts: z.array(NamedPorts).optional(),
   /** The app may call no host outside the mesh through this sidecar. */
   meshDestinationsOnly: z.boolean().optional(),
   /**

@@ -2,6 +2,7 @@
  * Checks config entries beyond their schema, with Consul's error texts, and normalizes them for storing. Rules that involve other entries
  * are checked in agent/state/catalog/entries/entry-checks.ts.
  */
+import { virtualPortProblems } from '../config/virtual-ports.ts'
 import { multiError } from '../../lib/errors.ts'
 import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
 import type { IntentionSource, Permission, ServiceIntentions } from '../config/intention-entry.ts'
@@ -133,6 +134,7 @@ function* serviceDefaultsProblems(entry: ServiceDefaults): Iterable<string> {
     if (problem !== undefined) yield `error in upstream defaults: ${problem}`
   }
   yield* rateLimitProblems(entry.rateLimits)
+  yield* virtualPortProblems(entry.virtualPorts)
   if (entry.destination) yield* destinationProblems(entry.destination)
   yield* extensionProblems(entry.envoyExtensions)
 }

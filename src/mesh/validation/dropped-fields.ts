@@ -25,6 +25,7 @@ export const consequences: { readonly [K in ConfigEntryKind]?: Readonly<Record<s
     'upstreamConfig.defaults.meshGateway': otherGateways,
     'upstreamConfig.overrides.meshGateway': otherGateways,
     destination: 'calls to its addresses no longer pass the terminating gateway',
+    virtualPorts: 'calls to that port are refused, or reach the service itself if no port is left',
     externalSni: 'callers send the server name of the mesh',
     maxInboundConnections: limitEnds,
     rateLimits: limitEnds,

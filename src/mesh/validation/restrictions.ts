@@ -3,7 +3,7 @@
  * an entry and write it back. So a write that omits one of these fields keeps the stored value, and only an empty value removes it.
  * The same holds for the keys in kept-keys.ts.
  * Clients older than Consul 1.17 also drop `RateLimits`, but newer clients omit it to remove it. So `RateLimits` is kept only if the
- * written entry has a `ModifyIndex`, which shows that it was read first.
+ * written entry has a `ModifyIndex`, which shows that it was read first. `VirtualPorts`, which no client of Consul knows, follows that rule too.
  */
 import { type AdviceText, advised, isthmus, plainText } from '../../lib/text/advice.ts'
 import type { EntrySet } from './entry-set.ts'
@@ -42,8 +42,10 @@ export function keepRestrictions(current: ConfigEntry | undefined, given: Config
     const { exceptions = stored?.kind === entry.kind ? stored.exceptions : undefined, ...rest } = entry
     return exceptions?.length ? { ...rest, exceptions } : rest
   }
-  if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && stored.rateLimits && !entry.rateLimits && entry.modifyIndex > 0)
-    return { ...entry, rateLimits: stored.rateLimits }
+  if (entry.kind === 'service-defaults' && stored?.kind === entry.kind && entry.modifyIndex > 0) {
+    const { rateLimits = stored.rateLimits, virtualPorts = stored.virtualPorts } = entry
+    return { ...entry, ...(rateLimits && { rateLimits }), ...(virtualPorts && { virtualPorts }) }
+  }
   if (entry.kind !== 'service-intentions') return entry
   const before = new Map(sourcesOf(stored).map(each => [keyOf(each), each]))
   // Two sources may differ only in case. Each must then keep its own expiry and limits.
@@ -175,6 +177,8 @@ function* restrictionsOf(entry: ConfigEntry | undefined): Iterable<{ what: strin
   if (entry?.kind === 'imported-services')
     for (const each of entry.exceptions ?? [])
       for (const caller of each.callers) yield { what: exceptionText(each, caller), value: 'not imported', removal: 'Exceptions = []' }
+  if (entry?.kind === 'service-defaults' && entry.virtualPorts?.length)
+    yield { what: 'VirtualPorts', value: '', removal: 'VirtualPorts = []' }
   const rates = entry?.kind === 'service-defaults' ? entry.rateLimits?.instanceLevel : undefined
   if (quotaText(rates) || rates?.routes?.length) yield { what: 'RateLimits', value: '', removal: 'RateLimits = {}' }
   for (const source of sourcesOf(entry)) {

@@ -1,6 +1,7 @@
 /** Handles the requests of one connection to the HTTP proxy port. Each is routed by its own host, because clients send all hosts over one connection. */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { splitHostPort, type HostPort } from '../../lib/net/address.ts'
+import { keyAtPort } from '../../mesh/names/named-ports.ts'
 import { parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import { names, type NameRefusal, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { validHost, type RequestHead, type ResponseHead } from '../http1/head.ts'
@@ -34,9 +35,13 @@ export function keyOfHost(host: string, resolver: NameResolver): string | undefi
   return name && names.of(name)
 }
 
-/** Like `keyOfHost`, and also for a virtual address. Every such address has a key, so one without a service is refused and not forwarded. */
-function keyOfDestination({ host }: HostPort, resolver: NameResolver): string | undefined {
-  return dialledVirtualAddress(host) ?? keyOfHost(host, resolver)
+/**
+ * Like `keyOfHost`, and also for a virtual address. Every such address has a key, so one without a service is refused and not forwarded.
+ * A port that the name does not list gets a refusal.
+ */
+function keyOfDestination({ host, port }: HostPort, resolver: NameResolver): string | NameRefusal | undefined {
+  const key = dialledVirtualAddress(host) ?? keyOfHost(host, resolver)
+  return key === undefined ? undefined : keyAtPort(key, port, resolver.self)
 }
 
 function refusedOutside({ host }: HostPort, { self }: NameResolver): Refused | undefined {
@@ -64,6 +69,7 @@ export class ProxyRequests implements RequestHandler {
   #self: Self | undefined
   #address: HostPort | undefined
   #key: string | undefined
+  #unlistedPort: NameRefusal | undefined
   #resolved: UpstreamPort | NameRefusal | undefined
   #current: RequestHandler | undefined
   /** Ends the current request's use of its peer's connection limit. */
@@ -96,10 +102,12 @@ export class ProxyRequests implements RequestHandler {
       this.#authority = host
       this.#scheme = scheme
       this.#address = splitHostPort(host) ?? splitHostPort(`${host}:${scheme === 'https' ? 443 : 80}`)
-      this.#key = this.#address && keyOfDestination(this.#address, this.#resolver)
+      const found = this.#address && keyOfDestination(this.#address, this.#resolver)
+      this.#key = typeof found === 'object' ? this.#address!.host : found
+      this.#unlistedPort = typeof found === 'object' ? found : undefined
     }
     const key = this.#key ?? (this.#address && this.#resolver.capturedKey(this.#address))
-    if (key === undefined || (this.#resolved ??= this.#resolver.find(key))) return undefined
+    if (key === undefined || (this.#resolved ??= this.#unlistedPort ?? this.#resolver.find(key))) return undefined
     return this.#resolver.resolve(key).then(found => (this.#resolved = found))
   }
 
@@ -168,12 +176,9 @@ export class ProxyRequests implements RequestHandler {
       client.write(response)
       return void openTunnel(client, server, { idleMs: Infinity, lingers: true })
     }
+    if (typeof key === 'object') return this.#refuseName(to.host, key)
     const found = await resolver.resolve(key)
-    if ('reason' in found) {
-      // Log the reason, because most clients do not show the body of a response to CONNECT.
-      resolver.logRefusal(key, found, socket)
-      return refuse(socket, refusedName(found))
-    }
+    if ('reason' in found) return this.#refuseName(key, found)
     const withheld = found.refusal()
     if (withheld) {
       resolver.logRefusal(key, { reason: 'not-imported', text: withheld.text ?? withheld.body }, socket)
@@ -181,6 +186,12 @@ export class ProxyRequests implements RequestHandler {
     }
     socket.write(established, 'latin1')
     found.adopt(socket, key)
+  }
+
+  /** Also logs the reason, because most clients do not show the body of a response to CONNECT. */
+  #refuseName(key: string, refusal: NameRefusal): void {
+    this.#resolver.logRefusal(key, refusal, this.#socket)
+    refuse(this.#socket, refusedName(refusal))
   }
 
   #pass(address: HostPort, head: RequestHead, startedMs: number): Opened | Refused {

@@ -11,8 +11,9 @@ import { hostPort, type HostPort } from '../../lib/net/address.ts'
 import { systemClock } from '../../lib/clock.ts'
 import { messageOf } from '../../lib/errors.ts'
 import { logInternalError } from '../../lib/internal-error.ts'
+import { keyAtPort } from '../../mesh/names/named-ports.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
-import { outsideMesh, type Self } from '../../mesh/snapshot/snapshot.ts'
+import { outsideMesh, type NameRefusal, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { captureAddress, capturePorts, isVirtualAddress } from '../../mesh/plan/transparent.ts'
 import type { Transport } from '../../wire/dns/recursors.ts'
 import { createTcpServer } from '../../wire/dns/tcp.ts'
@@ -251,25 +252,25 @@ export class Capture {
 
   /** Serves a connection of any program of the host. It reaches only the names of the plan, and is never passed on. */
   #serveHostWide(client: ClientSocket): void {
-    const { outbound, resolver } = this.#parts
-    const address = originalDestination(client)?.host
-    if (address === undefined) return this.#refuse(outbound.trackAsNodeSocket(client), 'it was made directly to the capture port')
-    if (address === probe.address) return outbound.trackAsNodeSocket(client).end(probe.greeting).destroySoon()
+    const { outbound } = this.#parts
+    const to = originalDestination(client)
+    if (to === undefined) return this.#refuse(outbound.trackAsNodeSocket(client), 'it was made directly to the capture port')
+    if (to.host === probe.address) return outbound.trackAsNodeSocket(client).end(probe.greeting).destroySoon()
     outbound.track(client)
-    const { key, refusal } = this.#hostWide.at(address)
+    const { key, refusal } = this.#hostWide.at(to)
     const upstream = refusal === undefined ? outbound.named(key) : undefined
     if (upstream) return upstream.adopt(client, key)
-    resolver.logRefusal(key, refusal ?? { reason: 'unavailable', text: `the plan has no upstream for ${key}` }, client)
-    resetWhenHeard(toNodeSocket(client))
+    this.#refuseName(client, key, refusal ?? { reason: 'unavailable', text: `the plan has no upstream for ${key}` })
   }
 
   #serve(client: ClientSocket): void {
     const { outbound, resolver } = this.#parts
     const to = originalDestination(client)
-    const key = to && (isVirtualAddress(to.host) ? to.host : resolver.capturedKey(to))
+    const key = to && (isVirtualAddress(to.host) ? keyAtPort(to.host, to.port, resolver.self) : resolver.capturedKey(to))
     const podKey = key === undefined && to ? resolver.podKey(to) : undefined
     if (key === undefined && podKey === undefined) return this.#serveOutside(client, to)
     outbound.track(client)
+    if (typeof key === 'object') return this.#refuseName(client, to!.host, key)
     void this.#serveMesh(client, key ?? podKey!, key === undefined ? to : undefined)
   }
 
@@ -285,7 +286,11 @@ export class Capture {
     if (client.destroyed) return
     if ('host' in found) return this.#pass(this.#parts.outbound.trackAsNodeSocket(client), found)
     if (otherwise && found.reason === outsideMesh) return this.#serveOutside(client, otherwise)
-    resolver.logRefusal(key, found, client)
+    this.#refuseName(client, key, found)
+  }
+
+  #refuseName(client: ClientSocket, key: string, refusal: NameRefusal): void {
+    this.#parts.resolver.logRefusal(key, refusal, client)
     resetWhenHeard(toNodeSocket(client))
   }
 

@@ -7,8 +7,10 @@ import { join } from 'node:path'
 import { messageOf } from '../../lib/errors.ts'
 import { replaceFile } from '../../lib/host/replace-file.ts'
 import type { Logger } from '../../lib/log.ts'
+import type { HostPort } from '../../lib/net/address.ts'
 import { addressBytes, addressText } from '../../lib/net/address-bytes.ts'
 import { hostKey, hostsOfService } from '../../mesh/names/imported-hosts.ts'
+import { keyAtPort } from '../../mesh/names/named-ports.ts'
 import { localhostAddresses } from '../../mesh/names/partner-sites.ts'
 import { hostOf, parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import type { SidecarPlan } from '../../mesh/plan/plan.ts'
@@ -79,11 +81,13 @@ export class HostWideNames {
     }
   }
 
-  /** Returns the key of the name that has this virtual address. `refusal` is set if there is none, or if it has no upstream. */
-  at(address: string): { key: string; refusal: NameRefusal | undefined } {
-    const key = this.#keys.get(address)
-    if (key !== undefined) return { key, refusal: this.#plan?.names.get(key)?.refusal }
-    return { key: '', refusal: { reason: 'unknown', text: `${address} is no partner's service; "isthmus status" lists their names` } }
+  /** Returns the key of the service at a virtual address and port. `refusal` is set if there is none, or if it has no upstream. */
+  at({ host, port }: HostPort): { key: string; refusal: NameRefusal | undefined } {
+    const name = this.#keys.get(host)
+    if (name === undefined)
+      return { key: '', refusal: { reason: 'unknown', text: `${host} is no partner's service; "isthmus status" lists their names` } }
+    const key = keyAtPort(name, port, this.#plan?.self)
+    return typeof key === 'string' ? { key, refusal: this.#plan?.names.get(key)?.refusal } : { key: host, refusal: key }
   }
 
   respond(message: Buffer): Buffer | undefined {

@@ -5,6 +5,8 @@
 import { systemClock } from '../../lib/clock.ts'
 import { readResolvConf, type ResolvConf } from '../../lib/dial/resolv-conf.ts'
 import { domainOf, hostKey, isInDomain } from '../../mesh/names/imported-hosts.ts'
+import { portsOf } from '../../mesh/names/named-ports.ts'
+import type { NameResource } from '../../mesh/snapshot/snapshot.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
 import { rcodes, rrTypes, type DnsRecord, type Rcode } from '../../wire/dns/records.ts'
 import { Recursors, type Transport } from '../../wire/dns/recursors.ts'
@@ -78,7 +80,9 @@ export class MeshDns {
   }
 
   async #lookUp(query: Query, key: string): Promise<Buffer | undefined> {
-    const { address, refusal = { reason: 'unknown', text: `${query.name} has no virtual address` } } = await this.#resolver.lookUp(key)
+    const listed = portsOf(key, this.#resolver.self)
+    const found: NameResource = listed ? { address: listed.addresses[0] } : await this.#resolver.lookUp(key)
+    const { address, refusal = { reason: 'unknown', text: `${query.name} has no virtual address` } } = found
     if (address !== undefined)
       return reply(query, rcodes.noError, query.type === rrTypes.a ? [{ type: 'A', name: query.name, ttl: 0, address }] : [])
     this.#resolver.logRefusal(key, refusal)

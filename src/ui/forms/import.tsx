@@ -62,7 +62,12 @@ function ImportForm({ Service, Peer, Caller }: Pair) {
         value={listen}
         onChange={setListen}
       />
-      <Field label="Host name" placeholder="Optional, such as api.partner.example" value={host} onChange={setHost} />
+      <Field
+        label="Host name"
+        placeholder="Optional, such as api.partner.example or git.partner.example:22"
+        value={host}
+        onChange={setHost}
+      />
     </Form>
   )
 }

@@ -11,7 +11,7 @@ const blocks: { [Kept in (typeof keptKeys)[number] as Kept['key']]: Kept['block'
   isthmus_reverse_sessions: 'Config',
 }
 
-const emptyFields = { PeerLimits: [], HideTermsFromPeers: false, Guests: {}, RateLimits: {}, Exceptions: [] }
+const emptyFields = { PeerLimits: [], HideTermsFromPeers: false, Guests: {}, RateLimits: {}, VirtualPorts: [], Exceptions: [] }
 
 type Fields = Record<string, unknown>
 

@@ -5,6 +5,7 @@
 import type { Peering, PeeringState } from '../../mesh/peering/peering.ts'
 import type { AppRow } from '../sharing/apps.ts'
 import type { ImportRow } from '../sharing/imports.ts'
+import type { ResolvedName } from '../sharing/resolved-name.ts'
 import type { ShareRow } from '../sharing/shares.ts'
 import type { TrafficView } from './ui-views.ts'
 
@@ -66,6 +67,8 @@ export interface Status {
   Partners: PartnerStatus[]
   /** The apps of `share --app`. */
   Apps: AppRow[]
+  /** The names whose service-defaults list ports. Absent if there are none. The ports of imported hosts are in the imports. */
+  VirtualPorts?: Pick<ResolvedName, 'Name' | 'Ports'>[] | undefined
   /** The problems that concern no single partner. */
   Problems: StatusProblem[]
 }

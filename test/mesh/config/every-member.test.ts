@@ -19,7 +19,7 @@ const parents = under('parents', 'kind name sectionName')
 
 /** Members that take effect. One that is kept as it was written, such as `config`, counts as one member. */
 const served: Record<ConfigEntryKind, string> = {
-  'service-defaults': `${proxy} protocol destination.addresses destination.port externalSni maxInboundConnections localConnectTimeoutMs localRequestTimeoutMs
+  'service-defaults': `${proxy} protocol destination.addresses destination.port virtualPorts.port virtualPorts.service externalSni maxInboundConnections localConnectTimeoutMs localRequestTimeoutMs
     ${under('rateLimits.instanceLevel', `${rate} ${under('routes', `${rate} pathExact pathPrefix pathRegex`)}`)}
     ${under('upstreamConfig.overrides', 'name peer partition')}
     ${under('upstreamConfig.overrides upstreamConfig.defaults', `connectTimeoutMs meshGateway.mode ${under('limits', limits)} ${outliers}`)}`,

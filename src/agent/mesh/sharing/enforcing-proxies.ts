@@ -52,6 +52,7 @@ export function proxiesOfSettings(change: CommittedChange, view: SharingView): C
     case 'proxy-defaults':
     case 'service-defaults': {
       const hasChanged = (part: (entry: ConfigEntry | undefined) => unknown[]) => !isSameJson(part(before), part(after))
+      if (hasChanged(each => (each?.kind === 'service-defaults' && each.virtualPorts) || [])) return allProxies
       const services = hasChanged(sidecarRestrictions) ? [entry.kind === 'service-defaults' ? entry.name : '*'] : []
       return { services, meshGateways: hasChanged(gatewayRestrictions) }
     }

@@ -4,10 +4,12 @@
  * unavailable. It is reserved at its first use. A name whose hash is reserved for another name gets an address from the catalog's sequence.
  */
 import { hashText } from '../../../mesh/balance/hash.ts'
+import { isAddressOfPorts, portsOf } from '../../../mesh/names/named-ports.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { names, type UpstreamName } from '../../../mesh/snapshot/snapshot.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { serviceAtMemberAddress } from '../../state/catalog/member-addresses.ts'
+import { clusterNames } from './host-names.ts'
 import { SnapshotBuilder, type SnapshotContext } from './snapshot-builder.ts'
 
 type WithTables = Pick<SnapshotContext, 'tables'>
@@ -29,8 +31,10 @@ export function derivedAddress(name: UpstreamName, builder: SnapshotBuilder, con
   return candidates.length === 1 && !builder.read(reservations.at(address)) ? address : undefined
 }
 
-/** Returns the service that has a virtual address, whether that is derived, a member's or from the catalog. */
+/** Returns the service that has a virtual address, whether that is derived, a member's, that of its ports or from the catalog. */
 export function ownerOfAddress(address: string, builder: SnapshotBuilder, context: WithTables): UpstreamName | undefined {
+  const withPorts = isAddressOfPorts(address) && portsOf(address, clusterNames(builder, context.tables))
+  if (withPorts) return names.parse(withPorts.name)
   const service = builder.read(serviceAtMemberAddress(context.tables, address))
   if (service !== undefined) return { service, peer: '' }
   return derivedOwner(address, builder, context) ?? builder.read(context.tables.virtualIpOwner(address))

@@ -8,6 +8,7 @@ import { portTarget } from '../../../mesh/catalog/managed-service.ts'
 import type { CheckServiceNode, Upstream } from '../../../mesh/catalog/service.ts'
 import { dnsAddressMeta, holdPortKey, hostService, hostWideMeta, isManaged } from '../../../mesh/catalog/single-host.ts'
 import type { ImportedServices } from '../../../mesh/config/imported-services.ts'
+import { hostTables } from '../../../mesh/names/host-ports.ts'
 import { coversService } from '../../../mesh/names/imported-hosts.ts'
 import { isHostLabel } from '../../../mesh/names/partner-sites.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
@@ -60,6 +61,12 @@ export function addHostWideNames(
     },
     () => {},
   )
+  builder.part(part => {
+    // A proxy that knows ports never uses this refusal.
+    const refusal = { reason: 'unavailable', text: 'this host name has ports, which need a sidecar of this release; upgrade it' }
+    for (const { name, addresses } of hostTables(importedHosts(part.read(tables.configEntries('imported-services')))).namedPorts)
+      part.add('name', name, { address: addresses[0]!, refusal })
+  })
 }
 
 /** Lists the services that the operator has named, and a limited number of those that the peer shares or has shared. */

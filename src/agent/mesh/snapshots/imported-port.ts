@@ -5,7 +5,7 @@ import { podMeta } from '../../../mesh/catalog/kubernetes.ts'
 import { allowedOrigins, isLoopbackPort } from '../../../mesh/catalog/managed-service.ts'
 import type { Upstream } from '../../../mesh/catalog/service.ts'
 import { holdPortKey, isManaged } from '../../../mesh/catalog/single-host.ts'
-import { hostsOfService } from '../../../mesh/names/imported-hosts.ts'
+import { hostsOfService, splitHost } from '../../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import { protocolIn } from '../../../mesh/sharing/terms.ts'
 import type { UpstreamResource } from '../../../mesh/snapshot/snapshot.ts'
@@ -27,7 +27,7 @@ export function webAccessOf(
   const service = nameKey(destinationName)
   const entries = storedImportsOf(peer, tables, builder)
   const origins = [...new Set([...(own ?? []), ...importedOrigins(entries, service, peer)])]
-  const hosts = hostsOfService(importedHosts(entries), { service, peer: nameKey(peer) })
+  const hosts = hostsOfService(importedHosts(entries), { service, peer: nameKey(peer) }).map(each => splitHost(each).host)
   const access = { origins, hosts }
   return {
     ...(own ? { webAccess: access } : isGuarded && { portAccess: access }),

@@ -49,6 +49,7 @@ export type SnapshotTables = Pick<
   | 'virtualIp'
   | 'virtualIpOwner'
   | 'virtualIpOwners'
+  | 'virtualPorts'
   | 'reservations'
   | 'clusterIps'
   | 'pod'

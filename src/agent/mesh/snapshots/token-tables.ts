@@ -71,6 +71,11 @@ export function tokenTables(tables: SnapshotTables, { authorizer, topics, overlo
     clusterIps: () => tables.clusterIps(),
     pod: address => tables.pod(address),
     virtualIpOwners: () => tables.virtualIpOwners(),
+    virtualPorts() {
+      const all = tables.virtualPorts()
+      const value = all.value.filter(each => overlooks || authorizer.allows('service', 'read', each.name))
+      return { ...all, value, topics: [...all.topics, ...topics] }
+    },
     virtualIpOwner(address) {
       const owner = tables.virtualIpOwner(address)
       return ifVisible(owner, owner.value)

@@ -5,7 +5,7 @@ import { advise } from '../../../lib/text/advice.ts'
 import type { Authorizer } from '../../../mesh/acl/authorizer.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import type { ImportedService, ImportedServices } from '../../../mesh/config/imported-services.ts'
-import { coversService, serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
+import { coversService, hostText, serviceOfHost, servicesOverlap } from '../../../mesh/names/imported-hosts.ts'
 import {
   importedHosts,
   importEntryOf,
@@ -108,11 +108,11 @@ export class ImportChange {
       ...this.#changes.flatMap(({ before, after }) => (!before ? [] : after ? this.#stillAllowed(before, after) : this.#unlisted(before))),
       ...importedHosts(this.#before)
         .filter(({ host }) => !keptHosts.has(host) && !serviceOfHost(hosts, host))
-        .map(({ host, service, peer }) => ({
+        .map(({ host, port, service, peer }) => ({
           Text: `${host} no longer leads to ${peer}, so apps resolve it by DNS, outside the mesh.`,
           ...advise(
             `To refuse calls to it instead${this.#after.some(each => each.name === peer) ? '' : `, and all other calls to ${peer}`}`,
-            ['isthmus', 'import', shown({ service, peer }), '--host', host],
+            ['isthmus', 'import', shown({ service, peer }), '--host', hostText({ host, port })],
           ),
         })),
       ...[...envoys].map(service => ({

@@ -20,7 +20,7 @@ import { importProblem } from '../../../mesh/config/imported-services.ts'
 import { readRate } from '../../../mesh/config/rate.ts'
 import { formPostAt, validOrigin } from '../../../mesh/match/allowed-origin.ts'
 import { isHostChoice } from '../../../mesh/match/host-rewrite.ts'
-import { hostKey } from '../../../mesh/names/imported-hosts.ts'
+import { storedHost } from '../../../mesh/names/imported-hosts.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'
 import type { ListedFile, ListedImport, ListedShare } from '../../../wire/sharing/apply.ts'
 import { PortRequest } from '../../../wire/sharing/apps.ts'
@@ -212,7 +212,7 @@ const importItem = parsedBy(
     if (given && target.includes('*'))
       throw new UserError('a port leads to one service; leave out listen, or name the service and its peer')
     if (allPeers && peer !== '*') throw new UserError("all-peers needs a service such as 'db@*'")
-    const [callers, hosts, sites] = [listedCallers ?? (given ? [] : [hostService]), host.map(hostKey), allowed.map(validOrigin)]
+    const [callers, hosts, sites] = [listedCallers ?? (given ? [] : [hostService]), host.map(storedHost), allowed.map(validOrigin)]
     const origins = [...sites, ...formPosts.map(formPostAt)]
     const problem = importProblem(peer, { name: service, callers, hosts })
     if (problem !== undefined) throw new UserError(problem)

@@ -5,6 +5,7 @@ import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { type Applied, importTargets } from '../../../mesh/apply/applied-files.ts'
 import { portCaller } from '../../../mesh/apply/history.ts'
 import { closedWithoutWithdrawal, hasImportTerms, importHistory, recordedCallers, storedImport } from '../../../mesh/apply/open-items.ts'
+import { isReplacedHost } from '../../../mesh/sharing/import-items.ts'
 import type { Draft } from './draft.ts'
 import { reportClosedImport } from './found-events.ts'
 import type { ImportItem } from './listed-items.ts'
@@ -104,7 +105,7 @@ function withdrawParts(draft: Draft, { target, file, terms }: ImportItem, change
   const kept = changesList ? [] : [...terms.callers, ...(terms.listen ? [hostService] : [])]
   const remove = {
     callers: former.callers.filter(each => !kept.includes(each)),
-    hosts: former.hosts.filter(each => !terms.hosts.includes(each)),
+    hosts: former.hosts.filter(each => !terms.hosts.includes(each) && !isReplacedHost(each, terms.hosts)),
   }
   // The origins of a port belong to the port, and not to the import.
   const losesOrigins = !former.listen && former.origins.length > 0 && (changesList || terms.listen !== undefined)

@@ -1,4 +1,5 @@
 /** The steps of a plan (plan.ts). Each is one operation of the agent's API, and a change of the record once that has succeeded. */
+import { isReplacedHost } from '../../../mesh/sharing/import-items.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import type { Applied } from '../../../mesh/apply/applied-files.ts'
 import type { AppSettings, ImportEdit } from '../../../wire/sharing/apply.ts'
@@ -52,7 +53,8 @@ export function recordShare({ shares }: Applied, { key, file, flags, terms, ttl,
 
 /** Callers and hosts stay in the record until their withdrawal has succeeded. */
 export function recordImport({ ports, imports }: Applied, { target, file, flags, terms }: ImportItem): void {
-  const { callers, hosts } = imports[target]?.terms ?? {}
+  const { callers, hosts: former } = imports[target]?.terms ?? {}
+  const hosts = former?.filter(each => !isReplacedHost(each, terms.hosts))
   imports[target] = { file, flags, terms: { ...terms, callers: union(callers, terms.callers), hosts: union(hosts, terms.hosts) } }
   if (terms.listen !== undefined) ports[target] = flags
 }

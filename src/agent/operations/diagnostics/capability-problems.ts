@@ -14,6 +14,7 @@ import { namesLeadingTo } from '../../state/catalog/entries/chains.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { servicesOf, skippedQuotas } from '../../mesh/sharing/envoy-quotas.ts'
 import { isOpenToPartners, localPartnerProblem } from '../../mesh/sharing/local-partners.ts'
+import { ignoresVirtualPorts } from '../../mesh/traffic/ignored-ports.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { type ServingProxy, forgedPartnerNote } from './forged-partner.ts'
 import type { Found } from './problems.ts'
@@ -67,6 +68,7 @@ const rules: Rule[] = [
       return metrics?.freeScrapeHost !== undefined && 'it cannot take a free port for its metrics, so Prometheus lacks them'
     },
   ),
+  { affects: capabilities => runsEnvoy(capabilities) || isOutdated(capabilities), find: ignoredPorts },
   { affects: lacksHostSource, find: closedSidecar },
   { affects: runsEnvoy, find: unservedApp },
   { affects: runsEnvoy, find: forgedPartner },
@@ -101,6 +103,16 @@ function outdatedProxy(proxy: NodeService): Found {
     severity: 'critical',
     text: `An instance of ${proxy.service} or its agent has not been upgraded, so it lacks the fixes of this release.`,
     advice: 'Upgrade and restart both; on a host of "isthmus up", repeat that command.',
+  }
+}
+
+function ignoredPorts(proxy: NodeService, tables: Tables, by: Authorizer, { capabilities }: ServingProxy): Found | undefined {
+  const listed = tables.virtualPorts().value.find(each => by.allows('service', 'read', each.name))
+  if (!listed || !ignoresVirtualPorts(proxy, capabilities, tables)) return undefined
+  return {
+    kind: 'not-enforced',
+    text: `An instance of ${proxy.service} ignores VirtualPorts, so for its app, every port of a name such as ${listed.host} leads to ${listed.name}.`,
+    advice: `${runsEnvoy(capabilities) ? 'Replace that Envoy with a sidecar of isthmus' : 'Upgrade that sidecar'}, or let the app call each port's service by its own name.`,
   }
 }
 

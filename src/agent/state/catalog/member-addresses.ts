@@ -3,7 +3,7 @@
  * of the member's service with 254 as its first byte. It has no record of its own, so it is limited and pruned with the member's address.
  */
 import { membersOfGroup } from '../../../mesh/config/sameness-group.ts'
-import { isSameName } from '../../../mesh/names/service-name.ts'
+import { isSameName, nameKey } from '../../../mesh/names/service-name.ts'
 import { readTogether } from './tables/read-set.ts'
 import { addressOf, maxOffset, offsetOf } from './tables/reservation-table.ts'
 import type { Tables } from './tables/tables.ts'
@@ -12,9 +12,12 @@ import type { Reading } from './tables/topics.ts'
 const prefix = '254.'
 const blockSize = 2 ** 24
 
-/** Returns the address of a name in this partition or in a peer. A plain name without an address gets it from the first member that exports it. */
+/**
+ * Returns the address of a name in this partition or in a peer. A plain name without an address gets it from the first member that exports
+ * it, or else from its ports.
+ */
 export function addressOfName(
-  tables: Pick<Tables, 'virtualIp' | 'defaultGroup' | 'partitionName'>,
+  tables: Pick<Tables, 'virtualIp' | 'virtualPorts' | 'defaultGroup' | 'partitionName'>,
   service: string,
   peer: string,
 ): Reading<string | undefined> {
@@ -24,10 +27,14 @@ export function addressOfName(
     reads.read(own)
     for (const member of membersOfGroup(reads.read(tables.defaultGroup()), tables.partitionName)) {
       const address = member.peer && reads.read(tables.virtualIp(service, member.peer))
-      if (address) return address.replace(/^\d+\./, prefix)
+      if (address) return memberAddress(address)
     }
-    return undefined
+    return reads.read(tables.virtualPorts()).find(each => each.name === nameKey(service))?.addresses[0]
   })
+}
+
+export function memberAddress(ofPeer: string): string {
+  return ofPeer.replace(/^\d+\./, prefix)
 }
 
 /**

@@ -46,7 +46,12 @@ export function statusOfPartner(status: Status, name: string): Status {
   const Partners = status.Partners.filter(each => isSameName(each.Name, name))
   if (Partners.length === 0) throw new UserError(`there is no partner ${name}; "isthmus status" lists them`)
   const shared = Partners.flatMap(each => each.Shares.flatMap(row => [row.Service, ...(row.Targets ?? [])]))
-  return { ...status, Partners, Apps: status.Apps?.filter(app => shared.some(each => each === '*' || isSameName(each, app.Name))) }
+  return {
+    ...status,
+    Partners,
+    VirtualPorts: undefined,
+    Apps: status.Apps?.filter(app => shared.some(each => each === '*' || isSameName(each, app.Name))),
+  }
 }
 
 async function print({
@@ -88,12 +93,13 @@ function groupedLines(problems: readonly StatusProblem[]): string[] {
   })
 }
 
-function statusLines({ Time, Partners, Problems, Apps }: Status, sameAgent: string): string[] {
+function statusLines({ Time, Partners, Problems, Apps, VirtualPorts = [] }: Status, sameAgent: string): string[] {
   return [
     ...Problems.flatMap(problemLines),
     ...Partners.flatMap(each => partnerLines(each, Date.parse(Time))),
     ...(Partners.length === 0 ? [`To add one: isthmus invite NAME${sameAgent}, or isthmus accept FILE${sameAgent}`] : []),
     ...appTable(Apps),
+    ...portTable(VirtualPorts),
   ]
 }
 
@@ -115,6 +121,11 @@ function partnerTable({ Time, Partners, Problems }: Status): string[] {
 function appTable(apps: readonly AppRow[]): string[] {
   const rows = apps.map(({ Name, URL, Node, IsShared }) => [Name, URL, Node, IsShared ? 'yes' : 'no'].map(visible))
   return rows.length === 0 ? [] : ['', ...table([['App', 'Address', 'Host', 'Shared'], ...rows]).split('\n')]
+}
+
+function portTable(names: NonNullable<Status['VirtualPorts']>): string[] {
+  const rows = names.flatMap(({ Name, Ports = [] }) => Ports.map(each => [`${Name}:${each.Port}`, each.Service].map(visible)))
+  return rows.length === 0 ? [] : ['', ...table([['Port', 'Service'], ...rows]).split('\n')]
 }
 
 function partnerLines(

@@ -37,7 +37,7 @@ export function registerImport(program: Command, context: CliContext): void {
     .option('--for <caller>', "a local service or edge gateway that may call, or '*' for all; comma-separated or repeated", commaSeparated)
     .option(
       '--host <host>',
-      "a host name that leads to the service, or a pattern such as '{service}.west.example'; repeatable",
+      "a host name that leads to the service, HOST:PORT for only one of its ports, or a pattern such as '{service}.west.example'; repeatable",
       commaSeparated,
     )
     .option(

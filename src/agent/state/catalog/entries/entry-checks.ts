@@ -65,7 +65,8 @@ export class EntryChecks {
       this.#checkProtocol(entry)
     }
     if (entry?.kind === 'api-gateway' || entry?.kind === 'http-route') this.#checkProviders(providersOfEntry(entry))
-    if (entry?.kind === 'imported-services' || (entry?.kind === 'service-defaults' && entry.destination)) this.#checkHosts()
+    if (entry?.kind === 'imported-services' || (entry?.kind === 'service-defaults' && (entry.destination || entry.virtualPorts)))
+      this.#checkHosts()
     if (entry?.kind === 'mesh') this.#checkGuestCertificate(entry)
     if (kind === 'file-system-certificate' && !entry) this.#refuseCertificateInUse(name)
     if (kind === 'jwt-provider' && !entry) this.#refuseProviderInUse(name)
@@ -115,10 +116,7 @@ export class EntryChecks {
 
   /** An imported host must lead to one service, and must not be the address of a `Destination`. */
   #checkHosts(): void {
-    const destinations = this.#after
-      .configEntries('service-defaults')
-      .value.flatMap(({ name, destination }) => (destination ? { name, addresses: destination.addresses ?? [] } : []))
-    const problem = hostConflict(this.#after.configEntries('imported-services').value, destinations)
+    const problem = hostConflict(this.#after.configEntries('imported-services').value, this.#after.configEntries('service-defaults').value)
     if (problem !== undefined) throw new MeshError('invalid', problem)
   }
 

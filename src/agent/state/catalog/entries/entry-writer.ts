@@ -199,7 +199,7 @@ export class EntryWriter {
     }
     const added = this.#changesForGroups(changes)
     const older = this.#store.olderServers()
-    older?.refuseReopening([...added, ...changes])
+    older?.demandEnforced([...added, ...changes])
     const revocations = older?.revocations ?? tables.revocations().value
     const revoked = changes.flatMap(({ entry }) =>
       entry?.kind === 'sameness-group' ? revocationsForRemoval(storedEntriesOf(tables, datacenter), entry, revocations) : [],

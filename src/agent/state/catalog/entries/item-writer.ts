@@ -205,7 +205,7 @@ export class ItemWriter {
     const next = revised(view.revocations, revision)
     const revocations = next.changesSince(view.revocations)
     const isCommand = Boolean(revision.revokes ?? revision.lifts)
-    if (!isCommand) older?.refuseReopening(computed)
+    if (!isCommand) older?.demandEnforced(computed)
     const stored = (isCommand && older?.storedForm(computed, next, revision.lifts ?? [])) || undefined
     const entries = (stored?.changes as EntryChange[] | undefined) ?? computed
     const { changes, ops, isComplete } = this.#writes(entries, suspensions, { ...options, view, compare })

@@ -1,7 +1,7 @@
 /**
  * Enforces revocations while servers of release 0.6.0 share the store. They derive no denials, so until the migration, a revocation is
  * stored in their form: as marks, and as a denial wherever the entries would allow the call. A change that would reopen a revoked call
- * without such a denial is refused.
+ * without such a denial is refused. So are names with ports, which those servers would not send to their proxies.
  */
 import { MeshError } from '../../../../lib/errors.ts'
 import { advised } from '../../../../lib/text/advice.ts'
@@ -9,6 +9,8 @@ import { type Change, entriesIn, withChanges } from '../../../../mesh/access/ent
 import { type HistoryEvent, historyId } from '../../../../mesh/apply/history.ts'
 import { originKey, originOfKey } from '../../../../mesh/authorization/effective-access.ts'
 import { withDenied } from '../../../../mesh/access/unshare.ts'
+import { importedHosts } from '../../../../mesh/authorization/imports.ts'
+import type { ConfigEntry } from '../../../../mesh/config/config-entry.ts'
 import { ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { olderRevocations } from '../../../../mesh/access/older-revocations.ts'
 import { type Call, callKey, commonCalls } from '../../../../mesh/revocation/revocation.ts'
@@ -36,7 +38,17 @@ export class OlderServers {
     this.ranges = [...noEntryChanged(tables.revision), noHistoryWritten(tables.revision)]
   }
 
-  refuseReopening(changes: readonly Change[], revocations = this.revocations): void {
+  /** Throws if the older servers would not enforce the result of these changes. */
+  demandEnforced(changes: readonly Change[]): void {
+    if (changes.some(each => each.entry && hasPorts(each.entry)))
+      throw new MeshError(
+        'conflict',
+        'Nothing was changed: names with ports need every server upgraded from release 0.6.0. Upgrade them first.',
+      )
+    this.#refuseReopening(changes)
+  }
+
+  #refuseReopening(changes: readonly Change[], revocations = this.revocations): void {
     const [call] = [...this.#forgotten(changes, revocations), ...this.#reopened(changes, revocations)]
     if (!call) return
     throw new MeshError(
@@ -68,7 +80,7 @@ export class OlderServers {
     }
     deny(added.filter(each => each.isOverriding))
     deny([...this.#reopened([...all.values()], next)].filter(each => each.kind === 'share'))
-    this.refuseReopening([...all.values()], next)
+    this.#refuseReopening([...all.values()], next)
     const open = [
       ...added.flatMap(({ kind, except = [] }) => except.map(each => ({ ...each, kind }))),
       ...[...lifts, ...this.revocations.all].filter(each => this.revocations.closing(each) && !next.closing(each)),
@@ -106,4 +118,9 @@ export class OlderServers {
   #reopened(changes: readonly Change[], revocations: Revocations): Iterable<Call> {
     return new WrittenAccess(withChanges(this.#entries, changes), { defaultAction: 'allow' }).revokedGrants(revocations)
   }
+}
+
+function hasPorts(entry: ConfigEntry): boolean {
+  if (entry.kind === 'service-defaults') return Boolean(entry.virtualPorts?.length)
+  return entry.kind === 'imported-services' && importedHosts([entry]).some(each => each.port !== undefined)
 }

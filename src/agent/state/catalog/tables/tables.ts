@@ -45,6 +45,8 @@ import type { CaRoot, Change, Holder, ImportedService, KvRecord, SessionLocks, V
 import { SessionTable } from './session-table.ts'
 import { TableFeed, type Fed, type Source } from './table-feed.ts'
 import { partitionsTopic, Topics, type Changed, type Reading, type Subscription } from './topics.ts'
+import { VirtualPortTable } from './virtual-ports.ts'
+import type { NamedPorts } from '../../../../mesh/snapshot/snapshot.ts'
 import type { CertificateRevocation } from '../../../../mesh/names/revoked-certificates.ts'
 
 export type { CaRoot, ImportedService, KvRecord } from '../records.ts'
@@ -78,6 +80,7 @@ export class Tables {
   readonly #config: RecordTable<ConfigEntry>
   readonly #entries: ExpandedEntries
   readonly #revocations: RevocationTable
+  readonly #virtualPorts: VirtualPortTable
   readonly #sessions: SessionTable
   readonly #queries: RecordTable<PreparedQuery>
   readonly #peerings: RecordTable<StoredPeering>
@@ -170,6 +173,7 @@ export class Tables {
     this.#entries = new ExpandedEntries(this.#config, this.#revocations, topics, partition)
     delegatePeerTopics(topics, () => this.#revocations.current.all.length > 0)
     delegateRoutingDefaults(topics)
+    this.#virtualPorts = new VirtualPortTable(topics, () => this.configEntries('service-defaults').value)
     this.#sessions = new SessionTable(topics)
     this.#queries = new RecordTable(topics, 'query')
     this.#peerings = new RecordTable(topics, 'peering')
@@ -394,6 +398,11 @@ export class Tables {
   defaultGroup(): Reading<SamenessGroup | undefined> {
     const group = this.configEntries('sameness-group').value.find(each => each.defaultForFailover)
     return this.#topics.read(group, defaultGroupTopic)
+  }
+
+  /** Returns the names whose service-defaults list ports. Changes of other fields do not wake this reader. */
+  virtualPorts(): Reading<NamedPorts[]> {
+    return this.#virtualPorts.read()
   }
 
   /** Returns the exported-services entry. Changes for other consumers do not wake this reader, so use only the rows that name `peer`. */
@@ -675,6 +684,7 @@ export class Tables {
     this.#generation = 0
     this.#revoked.clear()
     this.#addresses.clear()
+    this.#virtualPorts.clear()
     this.#importedNames.clear()
     this.#lockDelays.clear()
     this.#sessionLocks.clear()
@@ -740,6 +750,7 @@ export class Tables {
     const after = this.#config.get(...change.path).value
     if (change.path[0] === 'sameness-group') touchGroupTopics(this.#topics, [before, after] as SamenessGroup[], this.partitionName)
     else if (change.path[0] === 'proxy-defaults') touchRoutingDefaults(this.#topics, [before, after] as EntryOf<'proxy-defaults'>[])
+    else if (change.path[0] === 'service-defaults') this.#virtualPorts.changed([before, after] as EntryOf<'service-defaults'>[])
     else touchPeerTopics(this.#topics, this.#entries.expand(before), this.#entries.expand(after))
   }
 

@@ -42,6 +42,7 @@ export type ReadTables = Pick<
   | 'importedPeers'
   | 'importedServices'
   | 'virtualIp'
+  | 'virtualPorts'
   | 'defaultGroup'
   | 'partitionName'
   | 'kv'
@@ -217,6 +218,12 @@ export class VisibleTables implements ReadTables {
 
   virtualIp(service: string, peer = ''): Reading<string | undefined> {
     return this.#one(this.#tables.virtualIp(service, peer), (_each, by) => (peer === '' ? seesService(by, service) : mayReadImported(by)))
+  }
+
+  virtualPorts(): ReturnType<Tables['virtualPorts']> {
+    const all = this.#tables.virtualPorts()
+    // The caller has asked for one name, so the others do not count as hidden results.
+    return { ...all, value: all.value.filter(each => seesService(this.#authorizer, each.name)) }
   }
 
   /** Not filtered, so use the group only to look up data that is. */

@@ -1,13 +1,13 @@
 /** Turns the target of `isthmus load` into the URL to which the requests are sent. */
 import type { Command } from 'commander'
-import { hostOfUrl, hostPort, isLoopbackHost } from '../../../../lib/net/address.ts'
+import { hostOfUrl, hostPort, isLoopbackHost, type HostPort } from '../../../../lib/net/address.ts'
 import { UserError } from '../../../../lib/user-error.ts'
-import { parseMeshName } from '../../../../mesh/plan/mesh-names.ts'
+import { hostOf, parseMeshName } from '../../../../mesh/plan/mesh-names.ts'
 import { isVirtualAddress } from '../../../../mesh/plan/virtual-address.ts'
 import type { UpstreamName } from '../../../../mesh/snapshot/snapshot.ts'
 import type { AgentCall } from '../../../command.ts'
 import { connectError } from '../../../poll.ts'
-import { callableName, describeHost, nameOf } from '../../sharing/resolve/lookup.ts'
+import { callableName, describeHost, nameAtPort } from '../../sharing/resolve/lookup.ts'
 import type { Flags } from './flags.ts'
 import { openServicePort } from './service-port.ts'
 
@@ -32,10 +32,10 @@ export async function openDestination(call: AgentCall<Flags>, command: Command):
   const direct = { url, protocol: '', close: () => Promise.resolve() }
   if (flags.as === undefined && !parseMeshName(host) && !isVirtualAddress(host)) return direct
   try {
-    const name = await serviceAt(host, call)
+    const name = await serviceAt({ host, port: Number(url.port || 80) }, call)
     // With `up --dns`, the URL works as it is, and must have the identity that curl would get.
     if (flags.as === undefined && (await callableName(call, name)))
-      return { ...direct, protocol: (await describeHost(call.client, host))?.Protocol ?? '' }
+      return { ...direct, protocol: (await describeHost(call.client, hostOf(name)))?.Protocol ?? '' }
     return { ...(await openService(name, url.pathname + url.search, call, command)), given: url }
   } catch (error) {
     // Behind a transparent proxy, the URL also works without access to an agent.
@@ -44,11 +44,12 @@ export async function openDestination(call: AgentCall<Flags>, command: Command):
   }
 }
 
-async function serviceAt(host: string, { client }: AgentCall): Promise<UpstreamName> {
+async function serviceAt({ host, port }: HostPort, { client }: AgentCall): Promise<UpstreamName> {
   const name = parseMeshName(host)
-  if (name) return name
+  // Only the plain names of this partition can list ports.
+  if (name?.peer) return name
   const found = isLoopbackHost(host) ? undefined : await describeHost(client, host)
-  if (found) return nameOf(found)
+  if (found) return nameAtPort(found, port)
   throw new UserError(
     isVirtualAddress(host)
       ? `${host} is not the virtual address of a service. Write SERVICE@PEER; "isthmus status" lists them`

@@ -78,7 +78,19 @@ export async function describeHost(client: AgentClient, host: string): Promise<R
   }
 }
 
-export function nameOf({ Service, Peer, Partition }: ResolvedName): UpstreamName {
+/** Returns the service that a connection to this port of a host reaches. Throws if the host lists ports, but not this one. */
+export function nameAtPort(found: ResolvedName, port: number): UpstreamName {
+  if (!found.Ports) return nameOf(found)
+  const listed = found.Ports.find(each => each.Port === port)
+  if (listed) return nameOf(listed)
+  throw new UserError([`${found.Name} refuses calls to port ${port}. It has these ports:`, ...portLines(found)].join('\n  '))
+}
+
+export function portLines({ Name, Ports = [] }: Pick<ResolvedName, 'Name' | 'Ports'>): string[] {
+  return Ports.map(each => `${Name}:${each.Port} ${shown(nameOf(each))}`)
+}
+
+export function nameOf({ Service, Peer, Partition }: Pick<ResolvedName, 'Service' | 'Peer' | 'Partition'>): UpstreamName {
   return { service: Service, peer: Peer, partition: Partition }
 }
 

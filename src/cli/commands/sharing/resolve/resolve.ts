@@ -5,6 +5,7 @@ import type { AgentClient } from '../../../../api-client/client.ts'
 import { hostOfUrl, hostPort, isLoopbackHost, splitHostPort, type HostPort } from '../../../../lib/net/address.ts'
 import { visible } from '../../../../lib/text/escaped-text.ts'
 import { UserError } from '../../../../lib/user-error.ts'
+import { portOfUrl } from '../../../../mesh/catalog/app-url.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
 import { siteUrl } from '../../../../mesh/names/partner-sites.ts'
 import { nameKey, shown } from '../../../../mesh/names/service-name.ts'
@@ -16,14 +17,26 @@ import { agentCommand, checkFormat, say, withFormat, type AgentCall } from '../.
 import type { CliContext } from '../../../context.ts'
 import { demandOwnAgent, runWithPort } from '../../../host-operation.ts'
 import { printNotes } from '../../../known-names.ts'
-import { callableName, demandKnown, describeHost, importAdvice, nameOf, portsAt, portTo, readLocalPorts, type LocalPort } from './lookup.ts'
+import {
+  callableName,
+  demandKnown,
+  describeHost,
+  importAdvice,
+  nameAtPort,
+  nameOf,
+  portLines,
+  portsAt,
+  portTo,
+  readLocalPorts,
+  type LocalPort,
+} from './lookup.ts'
 
 const usage = 'Write SERVICE@PEER, a port, a virtual address or a host name; "isthmus status" lists them'
 
 interface Answer {
   name: UpstreamName
   port: LocalPort | undefined
-  /** The line that the text format prints. */
+  /** The line that the text format prints; for a name with ports, one line for each. */
   text: string
   /** Set if the answer needed the server's description of the service. */
   details?: ResolvedName
@@ -45,7 +58,7 @@ async function print(call: AgentCall<{ format: string }>): Promise<void> {
   demandOwnAgent(client, 'isthmus resolve')
   const { name, port, host = '', text, details } = await answer(nameKey(args[0]!), call)
   if (format === 'pretty') {
-    say(context, visible(text))
+    say(context, text.split('\n').map(visible).join('\n'))
     if (port && port.caller !== hostService && !details && !host)
       printNotes(context, [`this port makes its calls as ${visible(port.caller)}`])
     return
@@ -63,12 +76,12 @@ async function answer(target: string, call: AgentCall): Promise<Answer> {
   if (service && peer) return addressOf({ service, peer }, ports, call)
   const at = parseAddress(target)
   const isOfHost = at.host === '' || isLoopbackHost(at.host) || (isIP(at.host) !== 0 && !isVirtualAddress(at.host))
-  return isOfHost ? serviceAt(at, ports, client) : serviceNamed(at.host, ports, call)
+  return isOfHost ? serviceAt(at, ports, client) : serviceNamed(at, ports, call)
 }
 
 /** The host is empty for a bare port, and the port is 0 for a bare host. */
 function parseAddress(target: string): HostPort {
-  if (/^[a-z][a-z\d+]*:\/\//.test(target) && URL.canParse(target)) return { host: hostOfUrl(target), port: Number(new URL(target).port) }
+  if (/^[a-z][a-z\d+]*:\/\//.test(target) && URL.canParse(target)) return { host: hostOfUrl(target), port: portOfUrl(target) ?? 0 }
   const found = splitHostPort(/^\d+$/.test(target) ? `:${target}` : target)
   if (found) return found
   if (/^\d*$|[^\w.-]/.test(target)) throw new UserError(`${JSON.stringify(target)} cannot be resolved. ${usage}`)
@@ -107,9 +120,12 @@ function serviceAt(at: HostPort, ports: readonly LocalPort[], client: AgentClien
   return { name: port.target, port, text: shown(port.target) }
 }
 
-async function serviceNamed(host: string, ports: readonly LocalPort[], call: AgentCall): Promise<Answer> {
-  const details = await describeHost(call.client, host)
-  if (details === undefined) throw new UserError(`${host} is neither a name nor a virtual address of a service. ${usage}`)
+async function serviceNamed(at: HostPort, ports: readonly LocalPort[], call: AgentCall): Promise<Answer> {
+  const { host } = at
+  const found = await describeHost(call.client, host)
+  if (found === undefined) throw new UserError(`${host} is neither a name nor a virtual address of a service. ${usage}`)
+  if (found.Ports && at.port === 0) return { name: nameOf(found), port: undefined, text: portLines(found).join('\n'), details: found }
+  const details = found.Ports ? (await describeHost(call.client, hostOf(nameAtPort(found, at.port))))! : found
   const name = nameOf(details)
   const port = portTo(name, ports)
   // Anyone can make up a mesh name, whereas an imported host or a port stays assigned while the peer does not share the service.

@@ -4,7 +4,7 @@ import { visible } from '../../../../lib/text/escaped-text.ts'
 import { listed } from '../../../../lib/text/listed.ts'
 import { UserError } from '../../../../lib/user-error.ts'
 import { hostService } from '../../../../mesh/catalog/single-host.ts'
-import { coversService } from '../../../../mesh/names/imported-hosts.ts'
+import { coversService, splitHost } from '../../../../mesh/names/imported-hosts.ts'
 import type { ImportTarget } from '../../../../mesh/sharing/import-items.ts'
 import { hostWideNames, isShared } from '../../../../wire/sharing/imports.ts'
 import type { StatusProblem } from '../../../../wire/views/status.ts'
@@ -48,6 +48,8 @@ export async function reportNames(call: AgentCall<ImportFlags>, targets: readonl
     return []
   })
   // The line of a port stays the last, for scripts that read it.
-  if (names.length > 0 && !hasPort && flags.format !== 'json')
-    say(context, visible(`Programs of this host can call, at any port: ${listed(names, 5)}`))
+  if (hasPort || flags.format === 'json') return
+  const { true: atAnyPort, false: atOnePort } = Object.groupBy(names, each => `${splitHost(each).port === undefined}`)
+  if (atAnyPort) say(context, visible(`Programs of this host can call, at any port: ${listed(atAnyPort, 5)}`))
+  if (atOnePort) say(context, visible(`They can also call: ${listed(atOnePort, 5)}`))
 }

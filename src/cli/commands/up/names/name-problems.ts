@@ -1,5 +1,6 @@
 /** Checks the names of `up --dns` at once, for `up`, `import`, `status` and `check`. The agent's result can be half a minute old. */
 import { namesFaultCause, namesProblem } from '../../../../agent/operations/diagnostics/names-problems.ts'
+import { splitHost } from '../../../../mesh/names/imported-hosts.ts'
 import { checkNames } from '../../../../proxy/capture/names-check.ts'
 import type { NamesFault } from '../../../../wire/dns/host-names.ts'
 import { hostWideNames, type ImportRow, isShared } from '../../../../wire/sharing/imports.ts'
@@ -29,7 +30,13 @@ const isExpected = (row: ImportRow) => row.Consent === 'listed' || isShared(row)
 
 /** `up` is the command for this host. */
 export async function nameProblems(host: Host, imports: readonly ImportRow[], up: string): Promise<StatusProblem[]> {
-  const faults = await faultsOf(host, imports.filter(isExpected).flatMap(hostWideNames))
+  const faults = await faultsOf(
+    host,
+    imports
+      .filter(isExpected)
+      .flatMap(hostWideNames)
+      .map(each => splitHost(each).host),
+  )
   return faults
     .map(fault => namesProblem(host.settings.name, fault, up))
     .map(({ kind, text, advice, severity }) => localProblem(kind, text, advice, severity))

@@ -4,11 +4,13 @@ import { MeshError } from '../../../../../lib/errors.ts'
 import { importedHosts } from '../../../../../mesh/authorization/imports.ts'
 import { hostsOfService } from '../../../../../mesh/names/imported-hosts.ts'
 import { hostOf, parseMeshName } from '../../../../../mesh/plan/mesh-names.ts'
-import type { UpstreamName } from '../../../../../mesh/snapshot/snapshot.ts'
-import { resolvePath, type ResolvedName } from '../../../../../wire/sharing/resolved-name.ts'
+import { portsOf } from '../../../../../mesh/names/named-ports.ts'
+import { names, type UpstreamName } from '../../../../../mesh/snapshot/snapshot.ts'
+import { resolvedPorts, resolvePath, type ResolvedName } from '../../../../../wire/sharing/resolved-name.ts'
 import { addressOfName } from '../../../../state/catalog/member-addresses.ts'
 import { mayReadImported } from '../../../../state/catalog/tables/visible-tables.ts'
 import { ownerOfAddress } from '../../../../mesh/snapshots/derived-addresses.ts'
+import { clusterNames } from '../../../../mesh/snapshots/host-names.ts'
 import { SnapshotBuilder, type SnapshotTables } from '../../../../mesh/snapshots/snapshot-builder.ts'
 import { refusalOf } from '../../../../mesh/snapshots/subscribed-names.ts'
 import { tokenTables } from '../../../../mesh/snapshots/token-tables.ts'
@@ -24,9 +26,13 @@ function resolve({ agent, caller, query, unfiltered }: Call): ResolvedName {
   const tables = tokenTables(unfiltered, { authorizer: caller.authorizer, topics: [], overlooks: caller.overlooks }, '')
   const hosts = importedHosts(tables.configEntries('imported-services').value)
   const builder = new SnapshotBuilder()
-  const place = { datacenter: agent.config.datacenter, partition: tables.partitionName, importedHosts: hosts }
+  const place = { datacenter: agent.config.datacenter, partition: tables.partitionName, ...clusterNames(builder, tables) }
   const name = isIP(host) === 0 ? parseMeshName(host, place) : ownerOfAddress(host, builder, { tables })
   if (name === undefined) throw new MeshError('not-found', `${host} is not the name or the virtual address of a service`)
+  const listed = portsOf(names.of(name), place)
+  const Ports = listed && resolvedPorts(listed)
+  if (listed && name.peer !== '')
+    return { Service: '', Peer: name.peer, Protocol: '', Name: listed.host, VirtualAddress: listed.addresses[0]!, Hosts: [], Ports }
   const address = name.partition === undefined ? addressOfName(tables, name.service, name.peer).value : undefined
   const problem = refusalOf(name, address !== undefined, builder, { tables })?.refusal?.text
   return {
@@ -37,6 +43,7 @@ function resolve({ agent, caller, query, unfiltered }: Call): ResolvedName {
     Name: hostOf(name),
     VirtualAddress: address ?? (problem ? undefined : tables.reservations.of(name).value?.address) ?? '',
     Hosts: hostsOfService(hosts, name),
+    Ports,
     Problem: problem,
   }
 }

@@ -1,4 +1,5 @@
 /** GET /v1/isthmus/status: groups the shares, imports, last calls and problems by partner. It decides nothing about access itself. */
+import { resolvedPorts } from '../../../../../wire/sharing/resolved-name.ts'
 import { compareText } from '../../../../../lib/collections/order.ts'
 import { hostPort } from '../../../../../lib/net/address.ts'
 import { encode } from '../../../../../lib/shape.ts'
@@ -98,12 +99,14 @@ export async function readStatus(call: StatusCall): Promise<Status> {
       ],
     }
   }
+  const withPorts = unfiltered.virtualPorts().value.filter(each => viewerOf(call).allows('service', 'read', each.name))
   return {
     Name: agent.config.datacenter,
     Time: new Date(agent.observations.nowMs()).toISOString(),
     Version: agent.peerings.build,
     Partners: await Promise.all([...names].sort(compareText).map(partner)),
     Apps: appRows(sharingView(sharingSource(call)), viewerOf(call)),
+    ...(withPorts.length > 0 && { VirtualPorts: withPorts.map(each => ({ Name: each.host, Ports: resolvedPorts(each) })) }),
     Problems: problems.filter(each => !names.has(each.Peer)),
   }
 }

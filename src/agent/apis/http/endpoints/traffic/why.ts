@@ -8,6 +8,10 @@ import { requestFacts } from '../../../../../mesh/routing/forwarded.ts'
 import { byteString } from '../../../../../mesh/match/path.ts'
 import type { RouteFacts } from '../../../../../mesh/match/http-facts.ts'
 import { parseServiceName, WhyReport, type ServiceName } from '../../../../../mesh/explain/why-report.ts'
+import { portOfUrl } from '../../../../../mesh/catalog/app-url.ts'
+import { keyAtPort, portsOf, portsText } from '../../../../../mesh/names/named-ports.ts'
+import { names } from '../../../../../mesh/snapshot/snapshot.ts'
+import { clusterNames } from '../../../../mesh/snapshots/host-names.ts'
 import { authorityOf, defaultPorts, parseUrl, type Origin } from '../../../../../mesh/explain/edge-admission.ts'
 import { noPod, type Located } from '../../../../../mesh/explain/why-kubernetes.ts'
 import { podMeta } from '../../../../../mesh/catalog/kubernetes.ts'
@@ -21,7 +25,7 @@ import { whatifRoutes } from '../config/whatif.ts'
 import { failingCertificate } from '../peering/guest-confirmation.ts'
 import { relativeTo } from '../../../../../mesh/config/entry-partition.ts'
 import { isEdgeKind } from '../../../../../mesh/snapshot/edge-listener.ts'
-import { importedHosts, importListsOf } from '../../../../../mesh/authorization/imports.ts'
+import { importListsOf } from '../../../../../mesh/authorization/imports.ts'
 import { parseImportedHost, parseMeshName, type HostNames } from '../../../../../mesh/plan/mesh-names.ts'
 import { isVirtualAddress } from '../../../../../mesh/plan/virtual-address.ts'
 import { ownerOfAddress, unknownAddressText } from '../../../../mesh/snapshots/derived-addresses.ts'
@@ -93,30 +97,43 @@ function urlQuestion(call: UrlCall, source: ServiceName): Question {
     throw badRequest('With a URL, the rules of the gateway choose the service: drop destination, peer and path')
   // A URL of any scheme, such as postgres, may have a mesh name as its host.
   const named = parseUrl(call.query.get('url').replace(/^[a-z+]+:\/\/(?:[^/]*@)?/i, 'http://'))
-  const hosts = importedHosts(call.unfiltered.configEntries('imported-services').value)
-  const imported = named && parseImportedHost(named.origin.host, { importedHosts: hosts })
+  const place = clusterNames(new SnapshotBuilder(), call.unfiltered)
+  const imported = named && parseImportedHost(named.origin.host, place)
   const address = named && isVirtualAddress(named.origin.host) ? named.origin.host : undefined
   const owner = address === undefined ? undefined : ownerOfAddress(address, new SnapshotBuilder(), { tables: call.unfiltered })
   const destination = named && (owner ?? imported ?? parseMeshName(named.origin.host))
   const isGateway = call.unfiltered.instances(source.service).value.some(each => isEdgeKind(each.service.kind))
   const located = named && !destination && !isGateway ? locate(call, source, named.origin) : undefined
-  if (located) return podQuestion(call, source, located, named!, hosts)
+  if (located) return podQuestion(call, source, located, named!, place)
   if (address && !destination && !isGateway) throw badRequest(unknownAddressText(address))
   if (destination && !isGateway) {
     if (source.peer !== '' || source.partition)
       throw badRequest("A mesh name is resolved in the caller's cluster: ask there, or name the service instead of a URL")
+    const reached = atPort(call, destination, place)
     const dialled = {
       importedHost: imported && named.origin.host,
+      hostPort: reached.hostPort,
       isTls: isTls(call),
       isEnvoy: envoyTest(call),
     }
-    return { source, destination, request: requestOf(call, named.target), isByName: true, dialled }
+    return { source, destination: reached.name, request: requestOf(call, named.target), isByName: true, dialled }
   }
   if (source.peer !== '') throw badRequest('Only the cluster of a gateway knows its rules: ask there, without @PEER')
   if (source.partition) throw badRequest(`Only the partition of a gateway knows its rules: ask in ${source.partition}`)
   const url = parseUrl(call.query.get('url'))
   if (url === undefined) throw badRequest('url is not valid: write http://HOST[:PORT]/PATH, https://HOST[:PORT]/PATH or tcp://HOST:PORT')
   return { source, destination: { service: '', peer: '' }, request: requestOf(call, url.target), origin: url.origin }
+}
+
+/** Returns the service that the URL's port leads to. `hostPort` is set if the name lists ports. Throws if the port is not among them. */
+function atPort({ query }: UrlCall, name: ServiceName, place: HostNames): { name: ServiceName; hostPort?: string } {
+  const listed = portsOf(names.of(name), place)
+  if (listed === undefined) return { name }
+  const port = portOfUrl(query.get('url'))
+  if (port === undefined) throw badRequest(`The URL needs a port, because ${listed.host} has a service for each; ${portsText(listed)}`)
+  const key = keyAtPort(listed.name, port, place)
+  if (typeof key === 'object') throw badRequest(`The call is refused: ${key.text}`)
+  return { name: names.parse(key), hostPort: `${listed.host}:${port}` }
 }
 
 /**
@@ -142,11 +159,11 @@ function podQuestion(
   source: ServiceName,
   located: Located,
   url: { origin: Origin; target: string },
-  hosts: HostNames['importedHosts'],
+  place: HostNames,
 ): Question {
   const asked = { source, request: requestOf(call, url.target), isByName: true }
-  const aliased = parseMeshName(located.alias ?? '') ?? parseImportedHost(located.alias ?? '', { importedHosts: hosts })
-  if (aliased) return { ...asked, destination: aliased }
+  const aliased = parseMeshName(located.alias ?? '') ?? parseImportedHost(located.alias ?? '', place)
+  if (aliased) return { ...asked, destination: atPort(call, aliased, place).name }
   const { service = authorityOf(url.origin), partition } = located.mesh ?? {}
   const dialled = { importedHost: undefined, isTls: isTls(call), isEnvoy: () => false }
   return { ...asked, destination: { service, peer: '', partition }, located, dialled }

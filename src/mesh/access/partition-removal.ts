@@ -1,4 +1,5 @@
 /** Removes the access of a deleted partition from a config entry, so that a new partition of its name inherits none. Its denials stay. */
+import { isEmptyIntentions } from '../config/intention-entry.ts'
 import type { ConfigEntry } from '../config/config-entry.ts'
 import { grantsAccess } from '../sharing/shares.ts'
 
@@ -12,8 +13,8 @@ export function withoutPartition(entry: ConfigEntry, partition: string): ConfigE
     return services.length > 0 || entry.meta ? { ...entry, services } : undefined
   }
   if (entry.kind === 'service-intentions' && entry.sources.some(each => isOf(each) && grantsAccess(each))) {
-    const sources = entry.sources.filter(each => !isOf(each) || !grantsAccess(each))
-    return sources.length > 0 ? { ...entry, sources } : undefined
+    const rest = { ...entry, sources: entry.sources.filter(each => !isOf(each) || !grantsAccess(each)) }
+    return isEmptyIntentions(rest) ? undefined : rest
   }
   if (entry.kind === 'sameness-group' && entry.members.some(isOf)) return { ...entry, members: entry.members.filter(each => !isOf(each)) }
   return entry

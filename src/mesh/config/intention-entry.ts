@@ -83,6 +83,11 @@ const namedProviders = ({ jwt, permissions = [] }: Requiring): string[] => [
 ]
 const providersOfBlocks = new BlockCache((sources: Requiring[]) => sources.flatMap(namedProviders))
 
+/** True if nothing is left of an entry. One that requires a JWT outlives its last source, or the next caller would need no JWT. */
+export function isEmptyIntentions({ jwt, sources }: { jwt?: JwtRequirement | undefined; sources: readonly unknown[] }): boolean {
+  return sources.length === 0 && !jwt?.providers?.length
+}
+
 /** Names of the JWT providers that an entry, or the intentions in a snapshot, refer to. There are no duplicates. */
 export function providersOf({ jwt, sources }: { jwt?: JwtRequirement | undefined; sources: readonly Requiring[] }): string[] {
   return [...new Set([...namedProviders({ jwt }), ...providersOfBlocks.of(sources).flat()])]

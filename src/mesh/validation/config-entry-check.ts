@@ -5,7 +5,7 @@
 import { virtualPortProblems } from '../config/virtual-ports.ts'
 import { multiError } from '../../lib/errors.ts'
 import type { ConfigEntry, ExportedServices, Mesh, ProxyDefaults, ServiceDefaults } from '../config/config-entry.ts'
-import type { IntentionSource, Permission, ServiceIntentions } from '../config/intention-entry.ts'
+import { isEmptyIntentions, type IntentionSource, type Permission, type ServiceIntentions } from '../config/intention-entry.ts'
 import { headerProblem, metaLimits, metaProblems, methodsProblem, pathProblem, several } from '../config/entry-problems.ts'
 import { checkGatewayEntry } from './gateway-entry-check.ts'
 import { checkImportedServices, normaliseImports, type ImportedServices } from '../config/imported-services.ts'
@@ -275,7 +275,7 @@ function checkIntentions(entry: ServiceIntentions): string | undefined {
   const requirements = [entry.jwt, ...entry.sources.flatMap(source => source.permissions ?? []).map(permission => permission.jwt)]
   const unnamed = requirements.flatMap(jwt => jwt?.providers ?? []).filter(provider => provider.name === '')
   if (unnamed.length > 0) return multiError(unnamed.map(() => 'JWT provider name is required'))
-  if (entry.sources.length === 0) return 'At least one source is required'
+  if (isEmptyIntentions(entry)) return 'At least one source is required'
   const seen = new Set<string>()
   for (const [i, source] of entry.sources.entries()) {
     const problem = checkSource(source, entry.name === '*')

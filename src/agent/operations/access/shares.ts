@@ -39,7 +39,6 @@ import { liftRevocations } from '../../mesh/sharing/lift.ts'
 import { demandPreviewedRemoval } from '../../mesh/sharing/previewed.ts'
 import { suspensionStatement } from '../../mesh/sharing/share-diff.ts'
 import { sharingView } from '../../mesh/sharing/sharing-view.ts'
-import { droppedFieldNotes } from '../../../mesh/validation/dropped-fields.ts'
 import type { AccessRequest } from './request.ts'
 
 const resumeWarning =
@@ -199,12 +198,5 @@ function entryWarnings(call: AccessRequest, changes: readonly ShareChange[]): st
   // Warn only of Envoys that may exist now. `isthmus top` reports an Envoy that connects later.
   const mayHaveEnvoys = call.agent.others !== undefined || call.agent.traffic.reports.hasEnvoys
   const changed = changes.map(({ before, after }) => withChangedPeers(before, after)[1])
-  // An entry is deleted with its last source, so a later share would lack its JWT requirement.
-  const dropped = changes.flatMap(({ before, after }) =>
-    after.kind === 'service-intentions' && after.sources.length === 0 ? droppedFieldNotes(before, undefined) : [],
-  )
-  return [
-    ...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys })))),
-    ...new Set(dropped),
-  ]
+  return [...new Set(changed.flatMap(each => (each.kind === 'service-defaults' ? [] : entryNotes(each, { mayHaveEnvoys }))))]
 }

@@ -48,7 +48,7 @@ t.test('an intention shows the tokens that its entry demands, and a client may s
   t.notOk('JWT' in (await ask<object>('GET', '/v1/connect/intentions/exact?source=web&destination=db')))
 })
 
-t.test("deleting the last intention warns that the entry's JWT requirement ends", async t => {
+t.test("an entry's JWT requirement outlives its last source", async t => {
   await ask('PUT', '/v1/config', {
     Kind: 'jwt-provider',
     Name: 'idp',
@@ -58,14 +58,17 @@ t.test("deleting the last intention warns that the entry's JWT requirement ends"
   const JWT = { Providers: [{ Name: 'idp' }] }
   await ask('PUT', '/v1/config', { Kind: 'service-defaults', Name: 'pay', Protocol: 'http' })
   await ask('PUT', '/v1/config', { Kind: 'service-intentions', Name: 'pay', JWT, Sources: [{ Name: 'web', Action: 'allow' }] })
-  const { headers } = await fetch(`${agent.url}/v1/connect/intentions/exact?source=web&destination=pay`, { method: 'DELETE' })
-  t.match(headers.get('x-isthmus-note'), 'this removes JWT')
+  const read = () => ask<object>('GET', '/v1/config/service-intentions/pay')
+  await ask('DELETE', '/v1/connect/intentions/exact?source=web&destination=pay')
+  t.match(await read(), { JWT }, 'after the intention is deleted')
+  t.equal(await ask('PUT', '/v1/config', await read()), true, 'the entry can be written back')
   await ask('PUT', '/v1/config', {
     Kind: 'service-intentions',
     Name: 'pay',
     JWT,
     Sources: [{ Name: 'web', Peer: 'east', Action: 'allow' }],
   })
-  const { Warnings } = await ask<{ Warnings: string[] }>('DELETE', '/v1/isthmus/shares', { Services: ['pay'], Callers: ['web@east'] })
-  t.match(Warnings.join(), 'this removes JWT', 'so does unshare')
+  await ask('DELETE', '/v1/isthmus/shares', { Services: ['pay'], Callers: ['web@east'] })
+  await ask('PUT', '/v1/isthmus/shares', { Services: ['pay'], Callers: ['web@east'] })
+  t.match(await read(), { JWT, Sources: [{ Name: 'web' }] }, 'after unshare and share')
 })

@@ -2,6 +2,7 @@
  * Changes single items of config entries, for the commands that share and import, and for the Kubernetes controller. The entries are
  * computed in each attempt of the commit, and stored together with their histories and with the revocations that the command adds or lifts.
  */
+import { isEmptyIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { MeshError } from '../../../../lib/errors.ts'
 import { nextSlice } from '../../../../lib/time/slices.ts'
 import { type HistoryEvent, revisedEvents } from '../../../../mesh/apply/history.ts'
@@ -160,7 +161,7 @@ export class ItemWriter {
         // An exported-services entry that has Meta is not deleted with its last export.
         const isEmpty =
           kind === 'service-intentions'
-            ? entry.sources.length === 0
+            ? isEmptyIntentions(entry)
             : kind === 'exported-services' && entry.services.length === 0 && !entry.meta
         if (isEmpty) emptied.set(stored, entry)
         // A change of callers leaves the exports as they are, and a copy would have to be validated and indexed again.

@@ -8,7 +8,7 @@ import { randomUUID } from 'node:crypto'
 import { shellWord } from '../../../../../lib/text/shell-word.ts'
 import { MeshError } from '../../../../../lib/errors.ts'
 import { encode } from '../../../../../lib/shape.ts'
-import type { ServiceIntentions } from '../../../../../mesh/config/intention-entry.ts'
+import { isEmptyIntentions, type ServiceIntentions } from '../../../../../mesh/config/intention-entry.ts'
 import { Intention, isConnectionAllowed, listIntentions, matchIntentions, withPartitions } from '../../../../../mesh/config/intention.ts'
 import { isSameName, nameKey } from '../../../../../mesh/names/service-name.ts'
 import { entriesFrom, entriesTo } from '../../../../state/catalog/entries/intention-entries.ts'
@@ -120,11 +120,10 @@ function edit(call: Call, destination: string, change: (sources: Sources) => Sou
     if (sources === undefined) return []
     const cas = before?.modifyIndex ?? 0
     const entry: ServiceIntentions = { ...(before ?? { kind, name: destination, createIndex: 0, modifyIndex: 0 }), sources }
-    const done =
-      sources.length === 0
-        ? await call.agent.configEntries.delete(kind, destination, cas)
-        : await call.agent.configEntries.write(entry, cas)
-    return done ? droppedFieldNotes(before, sources.length === 0 ? undefined : entry) : undefined
+    const done = isEmptyIntentions(entry)
+      ? await call.agent.configEntries.delete(kind, destination, cas)
+      : await call.agent.configEntries.write(entry, cas)
+    return done ? droppedFieldNotes(before, entry) : undefined
   })
 }
 

@@ -47,6 +47,8 @@ export interface ChangedPartners {
   records: Map<string, object | undefined>
   /** The revocations that keep the backup's access from partners for which it was not meant. */
   withheld: Revocation[]
+  /** The partners that the backup does not know by their names. */
+  newcomers: string[]
   /** The revocations of returning partners. */
   returned: Revocation[]
 }
@@ -127,13 +129,13 @@ export function changedPartners(restore: PartitionRestore): ChangedPartners {
     else if (after.has(peer) && inBackup.has(peer)) entries.delete(key)
     records.set(key, recordAt(entries, key))
   }
-  if (newcomers.length + waiting.length === 0) return { records, withheld: [], returned }
+  if (newcomers.length + waiting.length === 0) return { records, newcomers, withheld: [], returned }
   const access = { own: accessIn(present.records, restore), next: accessIn(entries, restore), revocations }
   const withheld = [
     ...newcomers.flatMap(origin => withheldShares(origin, access)),
     ...newPeers.flatMap(peer => withheldImports(peer, access)),
   ]
-  return { records, withheld, returned }
+  return { records, newcomers: [...newcomers, ...waiting], withheld, returned }
 }
 
 function renamed(revocation: Revocation, peer: string): Revocation {

@@ -74,14 +74,15 @@ function inPartition(restore: Omit<PartitionRestore, 'revocations'>): KeptRevoca
   const [present, saved] = [historiesIn(restore.present), historiesIn(restore.saved)]
   const histories = new Map(Array.from(present, ([key, history]) => [key, restoredHistory(history, saved.get(key))]))
   const [own, ofBackup] = [revocationsIn(present), revocationsIn(saved)]
-  const { records, withheld, returned } = changedPartners({ ...restore, revocations: own })
+  const { records, newcomers, withheld, returned } = changedPartners({ ...restore, revocations: own })
   for (const event of revisedEvents({ added: [...withheld, ...returned], removed: [] })) {
     const key = keyIn(partition, keys.history(event.id))
     histories.set(key, afterEvent(histories.get(key) ?? saved.get(key) ?? emptyHistory(event.id), event))
   }
 
   const flag = partition === defaultPartition ? [] : ['--partition', partition]
-  const ofNewcomers = new Revocations(withheld)
+  // An earlier restore may have withheld the call. A lift would still open it on the terms of another partner.
+  const ofNewcomers = new Revocations([...withheld, ...own.all.filter(each => newcomers.includes(each.peer))])
   const noteOf = (call: Call) => {
     const [revocation, origin] = [ofNewcomers.closing(call), originOfKey(call.peer)]
     if (!revocation) return advised`Stays closed: ${callText(call)}. To reopen it: ${liftCommand(call, partition, flag)}`

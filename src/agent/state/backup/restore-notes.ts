@@ -143,9 +143,9 @@ export function restoredPeerings({ saved, present }: Compared, replaces: Replace
 
 /**
  * Warns of changed tokens: callers whose tokens are gone are refused from now on, and tokens that were revoked after the backup are valid
- * again.
+ * again. Only a later state of the backup's cluster knows which tokens those are.
  */
-export function tokenNotes({ saved, closed, present }: Compared, replaces: Replaces, sameCluster: boolean): AdviceText[] {
+export function tokenNotes({ saved, closed, present }: Compared, replaces: Replaces, isLaterState: boolean): AdviceText[] {
   const restored = new Map(saved.filter(({ key }) => isToken(key)).map(each => [each.key, each]))
   const own = [...present.values()].filter(({ key }) => isToken(key) && replaces(key))
   const deleted = own.filter(({ key }) => !restored.has(key) && !closed.has(key))
@@ -157,8 +157,7 @@ export function tokenNotes({ saved, closed, present }: Compared, replaces: Repla
       `ACL tokens and policies were replaced by those of the archive: ${count(deleted, 'this cluster')} deleted, ${count(added, 'the archive')} added. Use a token of the archive, or the initial management token of the configuration.`,
     )
   }
-  // Another cluster, such as a new one, does not know which tokens were made or revoked after the backup.
-  if (!sameCluster) return notes
+  if (!isLaterState) return notes
   if (deleted.length > 0) {
     notes.push(
       `Deleted tokens: ${tokenNames(deleted)}. A proxy that has one of them gets no new endpoints, routes or certificates until its token file has a valid one, and an Envoy or a mesh gateway also keeps its old access rules; "isthmus top" names these proxies.`,

@@ -167,7 +167,7 @@ export async function planRestore(whole: RestoreRequest): Promise<RestorePlan> {
     notes.push(`ACL tokens and policies were not restored, because ${why}; those of this cluster stay.`)
   }
   const replaced = { ...request, saved: saved.filter(({ key }) => replaces(key) && isRestored(outcomeAt(key))) }
-  notes.push(...partitions.notes, ...tokenNotes(replaced, replaces, sameCluster))
+  notes.push(...partitions.notes, ...tokenNotes(replaced, replaces, sameCluster && order !== 'newer'))
   if (!withDeleted && order !== 'newer') notes.push(...deletedCredentialNotes(request, replaces, keepsAcl, partitions.omitted))
   notes.push(...modeNote(savedMode, modeOf(present.get(keys.aclMode())), takesMode))
   const remaining = new Set([...saved.map(({ key }) => key).filter(takes), ...[...present.keys()].filter(key => !replaces(key))])

@@ -55,6 +55,8 @@ export interface AcceptorOptions {
   elsewhere?: (peeringId: string) => Acceptor | undefined
   /** Ends the stream of a peering that is held, if it has one. */
   leave: (peeringId: string) => void
+  /** Called with the later generation of this cluster that a dialer has seen. */
+  onReplaced: (seen: number) => void
   /** Takes over a stream whose Open was accepted. */
   begin: (peering: Peering, link: Link, opened: OpenedStream) => StreamHandler
 }
@@ -283,6 +285,7 @@ export class Acceptor implements PeerStreamHandlers {
     if (side === undefined) return undefined
     // A replaced server that keeps dialling beside its successor counts as a copy. The successor may come from a stolen backup.
     if (side === 'dialling') this.#options.isBusy(open.PeerID, 0)
+    else this.#options.onReplaced(seen)
     const message = `the ${side} server was replaced by another one, which was restored from its backup. ${plainText(replacedAdvice(side === 'accepting' ? seen : peerGeneration))}`
     if (!this.#replacedLogged.has(name)) logger.warn({ peer: name }, `refused a peering stream: ${message}`)
     this.#replacedLogged.add(name)

@@ -97,6 +97,8 @@ export class Peerings {
   #closed = false
   /** Whether any peer was asked to reconnect. */
   #hasLeft = false
+  /** Called when a peer refuses this server, with the later generation that it has seen. */
+  onReplaced: (seen: number) => void = () => {}
   readonly #acceptor: Acceptor
   /** The peerings of the other partitions, whose peers dial the same port. */
   readonly #others = new Set<Peerings>()
@@ -126,6 +128,7 @@ export class Peerings {
       ready: () => !this.#closed && options.ca.roots().value.roots.length > 0,
       isBusy: (id, term) => this.#present?.get(id)?.refusesStream(term) ?? false,
       leave: id => this.#present?.get(id)?.leave(),
+      onReplaced: seen => this.onReplaced(seen),
       begin: (peering, link, opened) => this.#streams.accept(peering, link, opened),
     })
     this.#view = new PeeringStatus({

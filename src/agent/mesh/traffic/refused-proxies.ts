@@ -10,7 +10,7 @@ import { maxGeneration } from '../../state/catalog/generation.ts'
 import { isProxy, proxyNames } from './registered-proxies.ts'
 
 /** A refused proxy retries at least every 10 s, and an agent reports its services once a minute. */
-export const refusalLimits = { keptMs: 25_000, registrationMs: 75_000, proxies: 10_000 } as const
+export const refusalLimits = { keptMs: 25_000, registrationMs: 75_000, replacedMs: 90_000, proxies: 10_000 } as const
 
 export class RefusedProxies {
   readonly #clock: Clock
@@ -55,11 +55,11 @@ export class RefusedProxies {
       if (proxyKey(proxy.node, proxy.proxyId) === key) this.#refused.delete(askedAs)
   }
 
-  /** Records that a proxy or an agent refuses this server, because it has seen this later generation of the cluster. */
+  /** Records that a proxy, an agent or a peer refuses this server, because it has seen this later generation of the cluster. */
   noteReplaced(seen: number): void {
     if (!(seen <= maxGeneration)) return
     const generation = Math.max(Math.floor(seen), this.laterGeneration ?? 0)
-    this.#replaced = { generation, untilMs: this.#clock.monotonicMs() + refusalLimits.keptMs }
+    this.#replaced = { generation, untilMs: this.#clock.monotonicMs() + refusalLimits.replacedMs }
   }
 
   get laterGeneration(): number | undefined {

@@ -38,7 +38,7 @@ export function* replacedProblems({ heard, tables, nowMs }: TrafficScene): Gener
   yield {
     kind: 'server-replaced',
     severity: 'critical',
-    text: `Proxies or agents refuse this server, because they have seen one that was restored from a backup at ${new Date(seen).toISOString()}. ${cause} They apply no change that is made here.`,
+    text: `Proxies, agents or peers refuse this server, because they have seen one that was restored from a backup at ${new Date(seen).toISOString()}. ${cause} They apply no change that is made here.`,
     advice: replacedAdvice(seen),
   }
 }

@@ -45,6 +45,7 @@ export interface TrafficOptions {
   servers: Servers
   others: { ask<T>(path: string, answer: { parse(value: unknown): T }, body?: object): Promise<Map<string, T>> } | undefined
   peerings: {
+    onReplaced: (seen: number) => void
     list(): { value: Peering[] }
     silentMs(id: string): number | undefined
     clocks(): PeerClock[]
@@ -124,6 +125,7 @@ export class Traffic {
     this.confirmations = new Confirmations(options.tables)
     this.reports = new ProxyReports(options.clock)
     this.refusals = new RefusedProxies(options.clock)
+    options.peerings.onReplaced = seen => this.refusals.noteReplaced(seen)
   }
 
   /** How far the slowest clock is behind this server's, among the peers and the nodes that report to this server. */

@@ -77,11 +77,19 @@ t.test('a canary inherits nothing', async t => {
     { 'v1.api': ['api@west'], 'api@west': ['v1.api'], 'v2.api': ['v1.api', 'api@west'] },
     'but it gives its weight to the others',
   )
-  t.strictSame(
-    fallbacks(resolver('api', { Subsets }), splitter('api', { Weight: 90, ServiceSubset: 'v1' }, canary)),
-    { 'v1.api': [], 'v2.api': [] },
-    'named subsets keep their weights',
-  )
+})
+
+t.test('the stable subset takes over, and no other', async t => {
+  const Subsets = { v1: {}, v2: {}, v3: {} }
+  const heirs = (DefaultSubset: string | undefined, ...weights: number[]) => {
+    const splits = weights.map((Weight, i) => ({ Weight, ServiceSubset: `v${i + 1}` }))
+    return [...new Set(Object.values(fallbacks(resolver('api', { Subsets, DefaultSubset }), splitter('api', ...splits))).flat())]
+  }
+  t.strictSame(heirs('v1', 5, 90, 5), ['v1.api'], 'the default subset, although it is named and light')
+  t.strictSame(heirs('v1', 0, 90, 10), [], 'none if the default subset has no weight')
+  t.strictSame(heirs('v3', 90, 10), [], 'none if the default subset has no split')
+  t.strictSame(heirs(undefined, 5, 90, 5), ['v2.api'], 'without a default, the heaviest')
+  t.strictSame(heirs(undefined, 20, 40, 40), ['v2.api'], 'or the first of equals')
 })
 
 t.test('a write warns of a peer that does not exist', async t => {

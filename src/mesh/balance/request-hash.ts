@@ -3,8 +3,9 @@
  * policies are applied in order and the hashes of their values combined, up to the first `terminal` policy that finds a value.
  */
 import type { HashPolicy } from '../routing/balance-settings.ts'
+import type { EditableRequest } from '../match/header-edit.ts'
 import { byteString } from '../match/path.ts'
-import { combine, hashText } from './hash.ts'
+import { combine, hashText, mix } from './hash.ts'
 import { realSources, type Sources } from './picker.ts'
 
 /** The parts of a request that can be hashed; a RequestHead has them. */
@@ -71,6 +72,25 @@ export class RequestHash {
     into.setCookie = `${name}=${value}${age}${path}; HttpOnly`
     return value
   }
+}
+
+/**
+ * The seeds make the choices of a user's split, of its moves and of its instance independent. All proxies must agree on the seed of splits,
+ * so a change of it would move users between versions during an upgrade.
+ */
+export const pointSeeds = { move: 0, split: 0x9e3779b9 } as const
+
+/** Converts a request's hash to a number in [0, 1). A request without a hash gets a random one. */
+export function pointOf(hash: number | undefined, seed: number): number {
+  return hash === undefined ? Math.random() : mix(hash ^ seed) / 2 ** 32
+}
+
+/** Adds a generated cookie to its request, so that later attempts and later proxies hash it instead of generating their own. */
+export function addCookie(request: Pick<EditableRequest, 'headers' | 'remove' | 'append'>, setCookie: string): void {
+  const { headers } = request
+  const sent = headers.filter((_, i) => i % 2 === 1 && headers[i - 1] === 'cookie')
+  request.remove('cookie')
+  request.append('cookie', [setCookie.split(';', 1)[0], ...sent].join('; '))
 }
 
 function textOf({ field, name, escaped }: Rule, request: Hashable, source: string): string | undefined {

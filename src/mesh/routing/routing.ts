@@ -8,6 +8,7 @@ import type { ChainNode, DiscoveryChain } from './discovery-chain.ts'
 import { compileHeaderEdit, compileRequestEdit, type HeaderEdit } from '../match/header-edit.ts'
 import { byteString } from '../match/path.ts'
 import { pathText, sentLength } from '../match/text.ts'
+import { isSameName } from '../names/service-name.ts'
 import { subsetAt } from './offered-subsets.ts'
 import { noRoute, RouteTable } from './route-table.ts'
 import type { RouteFacts } from '../match/http-facts.ts'
@@ -47,6 +48,8 @@ export interface SplitterPlan {
   ends: readonly number[]
   total: number
   splits: readonly SplitPlan[]
+  /** True if the splits lead to several subsets of one service, so that the service's hash policy chooses among them. */
+  isOfVersions: boolean
 }
 
 export interface RoutePlan {
@@ -120,7 +123,7 @@ export function legsOf({ routes }: RoutingPlan): Leg[] {
   )
 }
 
-/** The split for a random number in [0, 1). */
+/** Returns the split for a number in [0, 1). Of two splits, the one whose weight rises keeps all of its numbers. */
 export function chooseSplit({ ends, total, splits }: SplitterPlan, point: number): SplitPlan {
   const at = point * total
   let i = 0
@@ -251,9 +254,15 @@ function compileNext(
     })
     if (isHeir) fallbacks?.push(splits.at(-1)!)
   }
-  if (splits.length > 0) return { kind: 'split', ends, total, splits }
+  if (splits.length > 0) return { kind: 'split', ends, total, splits, isOfVersions: areVersions(splits, chain) }
   problems.push(`${key} has no split with a weight above 0: its requests fail`)
   return noResolver
+}
+
+function areVersions(splits: readonly SplitPlan[], chain: DiscoveryChain): boolean {
+  const [first, ...others] = splits.map(({ resolver }) => chain.targets[resolver.targets[0] ?? ''])
+  if (!first?.serviceSubset || others.length === 0) return false
+  return others.every(each => each?.serviceSubset && isSameName(each.service, first.service))
 }
 
 function compileResolver(chain: DiscoveryChain, key: string, resolvers: Map<string, ResolverPlan>, problems: string[]): ResolverPlan {

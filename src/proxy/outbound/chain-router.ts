@@ -4,6 +4,7 @@
  */
 import type { Logger } from '../../lib/log.ts'
 import { firstTarget, followHealth, type FailoverState } from '../../mesh/balance/failover.ts'
+import { pointOf, pointSeeds } from '../../mesh/balance/request-hash.ts'
 import type { TargetHealth } from '../../mesh/balance/target-health.ts'
 import { targetName } from '../../mesh/explain/why-route.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
@@ -17,7 +18,7 @@ import type { Avoided, ProxyMetrics } from '../telemetry/metrics.ts'
 import { EndpointLog } from '../upstream/endpoint-log.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import { CallMoves, type ResolverTargets } from './call-moves.ts'
-import { maxRequestsOf, type Routed, type Router } from './router.ts'
+import { maxRequestsOf, type HashedCall, type Routed, type Router } from './router.ts'
 
 interface Resolver {
   plan: ResolverPlan
@@ -68,11 +69,14 @@ export class ChainRouter implements Router, ResolverTargets, Watched {
     for (const name of gone) this.#forget(name)
   }
 
-  route(facts: RouteFacts): Routed | undefined {
+  route(facts: RouteFacts, call?: HashedCall): Routed | undefined {
     const found = route(this.#plan.routing, facts)
     if (found === undefined) return undefined
     if (found.next.kind === 'resolver') return { route: found, split: undefined, resolver: found.next }
-    const split = chooseSplit(found.next, Math.random())
+    const { splits, isOfVersions } = found.next
+    // The policy is read from the subset's own target, because a failover target may have another one.
+    const policy = isOfVersions ? this.#resolvers.get(splits[0]!.resolver.name)?.targets[0]?.plan.hash : undefined
+    const split = chooseSplit(found.next, pointOf(policy && call?.userHash(policy), pointSeeds.split))
     return { route: found, split, resolver: split.resolver }
   }
 

@@ -5,12 +5,11 @@
  */
 import type { CookieHead } from '../../mesh/match/cookie-rewrite.ts'
 import type { CallResult } from '../../mesh/balance/call-result.ts'
-import { mix } from '../../mesh/balance/hash.ts'
 import { RequestAttempts, streamMs, type AttemptRouting } from '../../mesh/balance/request-attempts.ts'
 import { servedByHeader } from '../../mesh/config/header-names.ts'
 import { servedByValue } from '../../mesh/routing/served-by.ts'
 import type { Logger } from '../../lib/log.ts'
-import type { Affinity, Hashable } from '../../mesh/balance/request-hash.ts'
+import { addCookie, pointOf, pointSeeds, type Affinity, type Hashable, type RequestHash } from '../../mesh/balance/request-hash.ts'
 import { applyHeaderEdit, type EditableHead } from '../../mesh/match/header-edit.ts'
 import { isRefusal, type UpstreamProblem } from '../../mesh/plan/plan.ts'
 import type { RouteFacts, HttpFacts } from '../../mesh/match/http-facts.ts'
@@ -23,7 +22,7 @@ import { overflow, tooMany } from '../upstream/upstream-limits.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { Candidate, RoutedCall } from './call-moves.ts'
 import type { PageGuard } from './foreign-page.ts'
-import type { Routed, Router } from './router.ts'
+import type { HashedCall, Routed, Router } from './router.ts'
 import { isUnreached } from '../telemetry/call-facts.ts'
 import { RequestRecord, type Cause, type RecordedConnection, type RecordedHead } from '../telemetry/request-record.ts'
 import { restoreHost, rewriteHost } from '../../mesh/match/host-rewrite.ts'
@@ -43,6 +42,8 @@ const edgeSettings: TimeSettings = {
   request: `TimeoutFilter of its http-route, or ${settings.request}`,
   idle: `TimeoutFilter of its http-route, or ${settings.idle}`,
 }
+/** The result of the last hash. All requests reuse it, so that hashing allocates nothing. */
+const affinity: Affinity = { hash: undefined, setCookie: '' }
 /** Delay of a retry after a broken stream. By then it is known which other connections to the instance broke with it. */
 const retryAfterMs = 10
 /** The methods that are repeated after a failed trial, if the request has no body. */
@@ -133,7 +134,7 @@ export type Acquire<S extends { stream: unknown }> = (upstream: Upstream, attemp
 type MaybePromise<S> = S | ConnectFailure | Promise<S | ConnectFailure>
 
 /** Reused for all requests of an HTTP/1.1 connection; HTTP/2 makes one for each request. */
-export class OutboundRequest<S extends { stream: unknown }> implements AttemptRouting, RoutedCall {
+export class OutboundRequest<S extends { stream: unknown }> implements AttemptRouting, RoutedCall, HashedCall {
   readonly attempts = new RequestAttempts()
   /** The target of the current or last attempt. */
   upstream: Upstream | undefined
@@ -150,6 +151,8 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
   /** The leg of `upstream`. It differs from `routed` if the request has moved to another split. */
   private leg: Leg | undefined
   private knownPoint: number | undefined
+  /** The Set-Cookie value of the cookie that a hash policy has generated for this request. */
+  private setCookie: string | undefined
   private streamTimer: NodeJS.Timeout | undefined
   /** The Host that the client sent. Set only if the route has replaced it. */
   private askedHost: string | undefined
@@ -181,9 +184,18 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
   /** A hashed request has the same point as the others of its user. It is computed only while calls move. */
   get point(): number {
     if (this.knownPoint !== undefined) return this.knownPoint
-    const affinity: Affinity = { hash: undefined, setCookie: '' }
-    this.home?.plan.hash?.of(this.head!, this.client.address, affinity)
-    return (this.knownPoint = affinity.hash === undefined ? Math.random() : mix(affinity.hash) / 2 ** 32)
+    const policy = this.home?.plan.hash
+    return (this.knownPoint = pointOf(policy && this.hashBy(policy, this.client.address), pointSeeds.move))
+  }
+
+  userHash(policy: RequestHash): number | undefined {
+    return this.hashBy(policy, '')
+  }
+
+  private hashBy(policy: RequestHash, source: string): number | undefined {
+    policy.of(this.head!, source, affinity)
+    if (affinity.setCookie !== '' && this.setCookie === undefined) addCookie(this.head!, (this.setCookie = affinity.setCookie))
+    return affinity.hash
   }
 
   get isRepeatable(): boolean {
@@ -220,12 +232,12 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
     const refused = admission?.admit(head)
     if (refused !== undefined) return refused
     const router = this.options.router()
-    const matched = router.route(head)
+    this.head = head
+    const matched = router.route(head, this)
     if (matched === undefined) return unrouted
     const routed = (this.routed = this.client.guard?.reroute?.(matched) ?? matched)
     const { route } = routed
     this.router = router
-    this.head = head
     const limits = admission?.limits
     const { begunMs } = this.record
     this.attempts.begin(limits?.retry ?? route.retry, begunMs)
@@ -295,7 +307,7 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
     if (split?.responseHeaders !== undefined) applyHeaderEdit(split.responseHeaders, head, this.client.address)
     if (route.responseHeaders !== undefined) applyHeaderEdit(route.responseHeaders, head, this.client.address)
     this.options.admission?.editResponse(head)
-    if (this.attempts.setCookie !== '') head.append('set-cookie', this.attempts.setCookie)
+    if (this.setCookie !== undefined) head.append('set-cookie', this.setCookie)
     if (this.head?.asksServedBy) this.tellServedBy(head)
   }
 
@@ -334,7 +346,7 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
     if (outcome.reason === 'overflow' && upstream !== undefined && !this.attempts.isConnected) this.ended('overloaded')
     this.attempts.end(outcome)
     if (this.streamTimer !== undefined) clearTimeout(this.streamTimer)
-    this.tried = this.routed = this.head = this.sent = this.streamTimer = undefined
+    this.tried = this.routed = this.head = this.sent = this.streamTimer = this.setCookie = undefined
     recordRequest(this.options.requests, outcome)
   }
 
@@ -401,7 +413,7 @@ export class OutboundRequest<S extends { stream: unknown }> implements AttemptRo
       return false
     }
     const { hash } = upstream.plan
-    if (hash !== undefined) hash.of(this.head!, this.client.address, this.attempts)
+    if (hash !== undefined) this.attempts.hash = this.hashBy(hash, this.client.address)
     return true
   }
 }

@@ -1,5 +1,6 @@
 /** Chooses the upstream for each request: the single upstream of the name that the app called, or a target of that name's discovery chain. */
 import { plainRoute, type Leg, type ResolverPlan, type RoutePlan } from '../../mesh/routing/routing.ts'
+import type { RequestHash } from '../../mesh/balance/request-hash.ts'
 import type { RouteFacts } from '../../mesh/match/http-facts.ts'
 import type { Upstream } from '../upstream/upstream.ts'
 import type { CallMoves } from './call-moves.ts'
@@ -9,11 +10,17 @@ export interface Routed extends Leg {
   route: RoutePlan
 }
 
+/** The request that is being routed. */
+export interface HashedCall {
+  /** Hashes the header, cookie or query parameter of a policy. The client's address is left out, because it differs between proxies. */
+  userHash(policy: RequestHash): number | undefined
+}
+
 export interface Router {
   /** The highest limit on concurrent requests among the router's upstreams. */
   readonly maxRequests: number
   /** Selects the route, split and resolver for a request. Undefined when no route matches. */
-  route(facts: RouteFacts): Routed | undefined
+  route(facts: RouteFacts, call?: HashedCall): Routed | undefined
   /** The target in use, by health checks and reachability. */
   target(resolver: ResolverPlan): Upstream | undefined
   /** The target for a TCP connection that has failed at the targets in `tried`. */

@@ -7,7 +7,7 @@ import type { AddressInfo } from 'node:net'
 import type { Test } from 'tap'
 import { silentLogger } from '../../../src/lib/log.ts'
 import { internalSni } from '../../../src/mesh/names/sni.ts'
-import { names } from '../../../src/mesh/snapshot/snapshot.ts'
+import { names, type UpstreamResource } from '../../../src/mesh/snapshot/snapshot.ts'
 import { serviceId } from '../../../src/mesh/names/spiffe.ts'
 import { startSidecar, type RunningSidecar } from '../sidecars.ts'
 import { chainOf } from '../chain-entries.ts'
@@ -31,7 +31,8 @@ export interface ChainScene {
   port(): number
 }
 
-export async function startChainScene(t: Test): Promise<ChainScene> {
+/** `settings` apply to the upstreams of both versions. */
+export async function startChainScene(t: Test, settings: Partial<UpstreamResource> = {}): Promise<ChainScene> {
   const scene = await startScene()
   t.teardown(() => scene.close())
   const seen: ChainScene['seen'] = { v1: [], v2: [] }
@@ -66,6 +67,7 @@ export async function startChainScene(t: Test): Promise<ChainScene> {
     spiffeIds: [shopId],
     connectTimeoutMs: 2000,
     endpoints: `shop#${subset}`,
+    ...settings,
   })
   const { listen: _, ...peered } = upstreamOf('api', 'http', apiSni, apiId)
   const health: ChainScene['health'] = of => {

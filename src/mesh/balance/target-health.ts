@@ -23,7 +23,7 @@ export const moveLimits = {
   step: 0.02,
   /** A target is *left* while it keeps less than this fraction of its calls. */
   leftBelow: 0.5,
-  /** Calls leave a last resort only for a target whose failure rate is below this. */
+  /** A last resort gets no calls while another target has room for them, and a failure rate below this. */
   lastResortRate: 0.25,
   /** A call that could not be repeated after a failure is a trial only if this many calls have passed over the target. */
   callsBetweenTrials: 15,
@@ -222,7 +222,11 @@ export class TargetHealth {
     return !this.isLeft && this.#penalty < moveLimits.leftBelow
   }
 
-  hasRoomFor({ point }: MovableCall): boolean {
+  get sparesLastResorts(): boolean {
+    return this.#penalty < moveLimits.lastResortRate
+  }
+
+  hasRoomFor({ point }: Pick<MovableCall, 'point'>): boolean {
     return 1 - point <= this.#room.fraction
   }
 

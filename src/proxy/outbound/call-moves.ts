@@ -1,6 +1,7 @@
 /**
  * Lists the targets that a call may move to, and asks their `TargetHealth` which one gets it. A call may go to the failover targets of its
- * resolver and to those of its split's fallbacks, unless they cannot be reached or are known to deny it. Last resorts come last.
+ * resolver and to those of its split's fallbacks, unless they cannot be reached or are known to deny it. Last resorts come last, and
+ * only a call that has reached no app may use one that is not needed.
  */
 import { isOutage } from '../../mesh/balance/call-result.ts'
 import { ranks } from '../../mesh/balance/last-resort.ts'
@@ -29,6 +30,8 @@ export interface ResolverTargets {
   /** True if the target in use is the resolver's own, and not a failover target. */
   isPreferred(resolver: ResolverPlan): boolean
 }
+
+type PlacedCall = Omit<RoutedCall, 'isRepeatable'>
 
 const unreachable = TargetHealth.vacated(Infinity)
 const lastResort = TargetHealth.vacated(moveLimits.lastResortRate)
@@ -60,20 +63,23 @@ export class CallMoves {
     const relief = preferred && choose(lastResort, preferred, call, nowMs)
     if (relief) return relief
     const home = this.#homeOf(call.configured)
-    return home.keptWithoutTrials === 1 ? undefined : choose(home, this.#candidates(call), call, nowMs)
+    return home.keptWithoutTrials === 1 ? undefined : choose(home, this.#needed(call), call, nowMs)
   }
 
   /** Returns a target whose calls succeed, for a call that has failed at `from` and at the targets in `tried`. */
   working(call: RoutedCall, from: Pick<Candidate, 'split' | 'upstream'>, tried: ReadonlySet<Upstream> | undefined): Candidate | undefined {
     if (this.healthOf(from.upstream) === pinned) return undefined
-    const untried = this.#untried(call, from.split, tried)
-    return untried.find(({ upstream, health }) => upstream !== from.upstream && health.works && health.hasRoomFor(call))
+    return untried(this.#needed(call), from.split, tried).find(
+      ({ upstream, health }) => upstream !== from.upstream && health.works && health.hasRoomFor(call),
+    )
   }
 
   /** Returns any further target for a call that has reached no app. Only another split's target may lack the room for it. */
   reachable(call: RoutedCall, from: SplitPlan | undefined, tried: ReadonlySet<Upstream>): Candidate | undefined {
     const { configured } = call
-    const open = this.#untried(call, from, tried).filter(({ split, health }) => split === configured.split || health.hasRoomFor(call))
+    const open = untried(this.#candidates(call), from, tried).filter(
+      ({ split, health }) => split === configured.split || health.hasRoomFor(call),
+    )
     if (open.length > 0) return open.find(({ health }) => health.works) ?? open[0]
     // A peer's report of a denial may be stale, so that peer decides about a call that has no other target.
     const upstream = this.#resolvers.targets(configured.resolver).find(each => each.reaches && !tried.has(each))
@@ -84,7 +90,7 @@ export class CallMoves {
     const health = this.healthOf(upstream)
     if (health === pinned) return
     const wasLeft = health.isLeft
-    health.record(sample, isOutage(sample.result) ? this.#candidates(call).map(each => each.health) : noOthers)
+    health.record(sample, isOutage(sample.result) ? this.#needed(call).map(each => each.health) : noOthers)
     if (health.isLeft !== wasLeft) this.#onChange(upstream, health)
   }
 
@@ -94,11 +100,11 @@ export class CallMoves {
     const preferred = this.#preferredToHome(call, nowMs)
     const relief = preferred && detourFrom(lastResort, preferred)
     const home = this.#homeOf(configured)
-    return relief ?? (home.isLeft ? detourFrom(home, this.#candidates(call)) : undefined)
+    return relief ?? (home.isLeft ? detourFrom(home, this.#needed(call)) : undefined)
   }
 
   /** If the home of a call is a last resort, lists the candidates with a lower rank. */
-  #preferredToHome(call: Omit<RoutedCall, 'isRepeatable'>, nowMs: number): Candidate[] | undefined {
+  #preferredToHome(call: PlacedCall, nowMs: number): Candidate[] | undefined {
     const { resolver } = call.configured
     const home = this.#resolvers.target(resolver)
     if (home?.lastResort.isActive !== true || this.#isDenied(resolver)) return undefined
@@ -122,8 +128,15 @@ export class CallMoves {
     return isDenial(this.#resolvers.target(resolver)?.plan) && this.#resolvers.isPreferred(resolver)
   }
 
-  #untried(call: RoutedCall, from: SplitPlan | undefined, tried: ReadonlySet<Upstream> | undefined): Candidate[] {
-    return this.#candidates(call).filter(({ split, upstream }) => hasSameHead(split, from) && !tried?.has(upstream))
+  /** Lists the candidates, without the last resorts if a regular target can serve the call. A home needs no room for its own calls. */
+  #needed(call: PlacedCall): Candidate[] {
+    const all = this.#candidates(call)
+    const regular = all.filter(({ upstream }) => rankOf(upstream) === 0)
+    if (regular.length === all.length) return all
+    const home = this.#resolvers.target(call.configured.resolver)
+    return regular.some(({ upstream, health }) => health.sparesLastResorts && (upstream === home || health.hasRoomFor(call)))
+      ? regular
+      : all
   }
 
   #candidates(call: Pick<RoutedCall, 'configured' | 'admits'>): Candidate[] {
@@ -143,6 +156,10 @@ export class CallMoves {
 /** Sorts last resorts behind the other targets. */
 function rankOf({ plan }: Upstream): number {
   return plan.resource.lastResort === undefined ? 0 : 1
+}
+
+function untried(candidates: readonly Candidate[], from: SplitPlan | undefined, tried: ReadonlySet<Upstream> | undefined): Candidate[] {
+  return candidates.filter(({ split, upstream }) => hasSameHead(split, from) && !tried?.has(upstream))
 }
 
 function choose(home: TargetHealth, candidates: readonly Candidate[], call: RoutedCall, nowMs: number): Candidate | undefined {

@@ -37,6 +37,20 @@ for (const status of [503, 500]) {
   })
 }
 
+t.test('a drained standby gets moves and retries only once the home fails a quarter of its calls', async t => {
+  const router = { Kind: 'service-router', Name: 'shop', Routes: [{ Destination: { NumRetries: 1, RetryOnStatusCodes: [503] } }] }
+  for (const entries of [failover, [...failover, router]]) {
+    const { askAll, apps } = await start(t, entries, { v2: 'drained' })
+    let [calls, period] = [0, 7]
+    apps['v1']!.removeAllListeners('request').on('request', (_, response: ServerResponse) =>
+      response.writeHead(++calls % period === 0 ? 503 : 200).end('v1'),
+    )
+    t.notOk((await askAll(150)).includes('v2'), 'none while every seventh call fails')
+    period = 1
+    t.ok((await askAll(30)).includes('v2'), 'some when all fail')
+  }
+})
+
 t.test('calls stay if the other target is a last resort, too', async t => {
   for (const v2 of ['stopping', 'denies']) {
     const { askAll } = await start(t, failover, { v1: 'drained', v2 })
@@ -56,7 +70,7 @@ t.test('a target that denies the caller keeps its own calls', async t => {
   t.strictSame(new Set(await askAll(10)), new Set(['v1']))
 })
 
-t.test('a split with a subset gets no calls of a drained split', async t => {
+t.test('a canary gets no calls of a drained split', async t => {
   const Splits = [{ Weight: 50 }, { Weight: 50, ServiceSubset: 'v2' }]
   const { ask } = await start(t, [resolver, { Kind: 'service-splitter', Name: 'shop', Splits }], { v1: 'drained' })
   await t.resolves(until(async () => (await ask()) === 'v1'))

@@ -7,7 +7,7 @@
  *   connecting timed out repeatedly; then only probes are sent.
  * - `app-unreached`: the endpoint's sidecar reports that it cannot reach its application. The endpoint is skipped as well. Neither a connection nor
  *   a probe shows whether the application is back, so requests are sent there again after the time; if it still fails, they fail over.
- * - `responses`: too many consecutive 5xx responses, or requests that it never answered (silence.ts). Limited by a maximum share of the endpoints (but always at least one, and never the last). Ignored
+ * - `responses`: too many consecutive 5xx responses, or requests that it never answered (silence.ts). The policy is in ejection.ts. Ignored
  *   when fewer than the panic threshold would remain, because those would be overloaded.
  *
  * An endpoint that refuses connections at a limit is not ejected, and counts as reachable. For a time, it is only picked after the others.
@@ -17,6 +17,7 @@
 import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
 import type { OutlierLimits } from '../routing/balance-settings.ts'
 import { Breaker, type Backoff } from './breaker.ts'
+import { ejectAfterError } from './ejection.ts'
 import { realSources, type Picker, type Skip, type Sources } from './picker.ts'
 
 export const ejectionLimits = {
@@ -29,8 +30,6 @@ export const ejectionLimits = {
   probeAfterTimeoutMs: 2500,
   /** Upper bound for the number of `app-unreached` reports that it takes to eject a gateway, which has several instances behind it. */
   mostReports: 8,
-  /** Maximum ejection time for `responses`, unless the base time is longer (Envoy's max_ejection_time). */
-  longestResponsesMs: 300_000,
 } as const
 
 const doubling: Backoff = { baseMs: ejectionLimits.firstMs, maxMs: ejectionLimits.longestMs, growth: 'exponential' }
@@ -216,15 +215,13 @@ export class Outlier {
   /** A request got a 5xx response or was aborted. Returns true if this ejects the endpoint. */
   erred(endpoint: Endpoint): boolean {
     const limits = this.#limits
-    if (limits === undefined || !limits.enabled || limits.maxFailures < 1) return false
+    if (!limits?.enabled) return false
     const address = addressOf(endpoint)
     let suspect = this.#suspects.get(address)
     if (suspect === undefined) this.#suspects.set(address, (suspect = new Breaker()))
     this.#expire()
-    const now = this.#sources.now()
-    if (!suspect.failed(now, limits.maxFailures) || !this.#mayEject(limits)) return false
-    const baseMs = limits.baseEjectionMs
-    suspect.trip(now, { baseMs, maxMs: Math.max(ejectionLimits.longestResponsesMs, baseMs), growth: 'linear' })
+    const counts = { ejected: this.#out.size, all: this.#addresses }
+    if (!ejectAfterError(suspect, limits, counts, this.#sources.now(), this.#sources.random)) return false
     this.#out.add(address)
     this.#earliestMs = Math.min(this.#earliestMs, suspect.untilMs)
     return true
@@ -292,17 +289,6 @@ export class Outlier {
 
   #hasNoApp(address: string, nowMs: number): boolean {
     return this.#unreached.size > 0 && this.#unreached.get(address)?.breaker.isOpen(nowMs) === true
-  }
-
-  /**
-   * Whether one more endpoint may be ejected for its responses. The first ejection may exceed `maxEjectionPercent`, or a limit of 10 %
-   * would forbid any ejection among nine endpoints. The last endpoint is never ejected.
-   */
-  #mayEject({ maxEjectionPercent, enforcingPercent }: OutlierLimits): boolean {
-    const out = this.#out.size + 1
-    if (out >= this.#addresses || maxEjectionPercent === 0) return false
-    if (out > 1 && (out * 100) / this.#addresses > maxEjectionPercent) return false
-    return this.#sources.random() * 100 < enforcingPercent
   }
 
   #panics(healthy: number): boolean {

@@ -5,6 +5,7 @@
 import { isSameJson } from '../../lib/collections/same-json.ts'
 import type { Balance, OutlierLimits } from '../routing/balance-settings.ts'
 import { addressOf, type Endpoint } from '../snapshot/snapshot.ts'
+import { instanceLimitsOf } from './ejection.ts'
 import { hashText } from './hash.ts'
 import { Outlier } from './outlier.ts'
 import { realSources, type Picker, type Sources } from './picker.ts'
@@ -13,8 +14,6 @@ import { isHashing, pickerOf } from './policy.ts'
 export const peerInstanceLimits = {
   /** Without hashing, a caller uses at most this many instances, because it needs a connection to each. */
   subset: 32,
-  /** The default for the percentage of the instances that may be ejected for their responses. */
-  ejectionPercent: 50,
 } as const
 
 export interface KeyedPlan {
@@ -48,8 +47,7 @@ export class PeerInstances {
 
   update(plan: KeyedPlan, limits: OutlierLimits): void {
     if (!isSameJson(plan, this.#plan)) this.#select(plan)
-    const maxEjectionPercent = limits.maxInstancePercent ?? peerInstanceLimits.ejectionPercent
-    this.outlier.update({ ...limits, enabled: true, maxEjectionPercent }, new Set(this.endpoints.map(addressOf)))
+    this.outlier.update(instanceLimitsOf(limits), new Set(this.endpoints.map(addressOf)))
   }
 
   /** Picks an instance that is not in `tried`. Returns undefined if all others refuse connections, so that the gateway chooses. */

@@ -2,6 +2,7 @@
  * The connections of a pool to one address. Decides which one carries the next request, when an extra one is opened, and which are replaced.
  * Invariant: `ready` holds exactly the connections whose state is READY.
  */
+import type { EjectionCounts } from '../../mesh/balance/ejection.ts'
 import type { Clock } from '../../lib/clock.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { growsAt } from './demand.ts'
@@ -238,9 +239,9 @@ export class AddressConnections<Lease> {
     this.#serverIdle = { ms: idleMs, untilMs: this.nowMs() + serverIdleKeptMs }
   }
 
-  /** True if outlier detection may eject one more connection. That helps only if the connections lead to different instances. */
-  mayEject(_instances: number): boolean {
-    return false
+  /** Counts the instances that outlier detection may eject through their connections. Only a gateway leads to several. */
+  ejectionCounts(_instances: number): EjectionCounts {
+    return { ejected: 0, all: 1 }
   }
 
   /** The server has announced its limit of concurrent requests for one connection. */

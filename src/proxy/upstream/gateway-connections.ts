@@ -2,6 +2,7 @@
  * The connections of a gateway's pool to one address. Those that name no instance form the gateway's own group. Those to each chosen
  * instance form a further group, and the gateway's group checks them and watches the path for all.
  */
+import type { EjectionCounts } from '../../mesh/balance/ejection.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
 import { AddressConnections, isBefore, isOpenAndMultiplexed, type AddressOwner } from './address-connections.ts'
 import { needsRewarm, type PoolUse } from './demand.ts'
@@ -101,11 +102,11 @@ export class GatewayConnections<Lease> extends AddressConnections<Lease> {
 
   // Called by connections.
 
-  /** Each connection leads to one instance. Half of the instances must keep getting requests, or errors at all would put the load on one. */
-  override mayEject(instances: number): boolean {
-    const all = this.multiplexed
-    const remaining = all.filter(({ isEjected }) => !isEjected).length - 1
-    return remaining >= Math.max(1, Math.floor(Math.min(all.length, instances) / 2))
+  /** Several connections may lead to one instance, so an instance counts as ejected only when fewer connections than instances are left. */
+  override ejectionCounts(instances: number): EjectionCounts {
+    const { multiplexed } = this
+    const all = Math.min(multiplexed.length, instances)
+    return { ejected: Math.max(0, all - multiplexed.filter(({ isEjected }) => !isEjected).length), all }
   }
 
   override keepsIdle(connection: PooledConnection<Lease>): boolean {

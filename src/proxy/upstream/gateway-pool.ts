@@ -12,7 +12,7 @@ import { ConnectionPool, type PoolOptions, type PoolStream, type Verdict, type W
 import { GatewayConnections, type GatewayOwner } from './gateway-connections.ts'
 import { substituteFor } from './instance-choice.ts'
 import type { PoolDialer } from './pool-roles.ts'
-import type { PooledConnection } from './pooled-connection.ts'
+import { connectionRanks, type PooledConnection } from './pooled-connection.ts'
 import type { SiblingConnections } from './sibling-connections.ts'
 import { StickyRun } from './sticky-run.ts'
 
@@ -89,7 +89,7 @@ export class GatewayPool<Lease extends object, Stream extends PoolStream> extend
     if (instances === undefined) return picked
     const group = this.groupOf(picked)
     // Without multiplexing, a request waits for a connection of its own whichever instance it goes to.
-    if (group.expectedRequests === 1 || group.choose(fresh)?.rank === 0) return picked
+    if (group.expectedRequests === 1 || group.choose(fresh)?.rank === connectionRanks.best) return picked
     const { endpoint, dials } = substituteFor(picked, group, instances, fresh)
     if (dials) this.dial(picked, true)
     return endpoint
@@ -195,7 +195,7 @@ export class GatewayPool<Lease extends object, Stream extends PoolStream> extend
     for (const waiter of this.line) {
       if (waiter.endpoint.keyed === undefined || waiter.attempts.hash !== undefined) continue
       const connection = this.groupOf(this.preferOpen(waiter.endpoint)).choose(false)
-      if (connection?.rank === 0) this.serve(waiter, connection)
+      if (connection?.rank === connectionRanks.best) this.serve(waiter, connection)
     }
   }
 

@@ -5,6 +5,7 @@
  * whatever happens to the connection.
  */
 import { Breaker } from '../../mesh/balance/breaker.ts'
+import { ejectAfterError, instanceLimitsOf } from '../../mesh/balance/ejection.ts'
 import type { AttemptConnection } from '../../mesh/balance/request-attempts.ts'
 import type { OutlierLimits } from '../../mesh/routing/balance-settings.ts'
 import type { Endpoint } from '../../mesh/snapshot/snapshot.ts'
@@ -25,6 +26,8 @@ export interface ConnectionFacts {
   limits: PoolLimits
   outageToleranceMs?: (() => number | undefined) | undefined
 }
+
+export const connectionRanks = { best: 0, spare: 1, congested: 2, ejected: 3, silent: 4, withoutApp: 5 } as const
 
 /** A connection's replacement is opened when this fraction of its lifetime is left. */
 const expiringShare = 0.05
@@ -149,11 +152,11 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
 
   /** Connections with a lower rank are used first. */
   get rank(): number {
-    if (this.isAvoided) return 5
-    if (this.isSilent || this.isQuiet) return 4
-    if (this.isEjected) return 3
-    if (this.isCongested) return 2
-    return this.isExpiring || this.isLagging ? 1 : 0
+    if (this.isAvoided) return connectionRanks.withoutApp
+    if (this.isSilent || this.isQuiet) return connectionRanks.silent
+    if (this.isEjected) return connectionRanks.ejected
+    if (this.isCongested) return connectionRanks.congested
+    return this.isExpiring || this.isLagging ? connectionRanks.spare : connectionRanks.best
   }
 
   /**
@@ -161,15 +164,10 @@ export abstract class PooledConnection<Lease = unknown> implements AttemptConnec
    * ejected connection stays open, because the gateway would assign its replacement to the instance with the fewest connections, which is
    * the same one.
    */
-  erred({ maxFailures, enforcingPercent, baseEjectionMs }: OutlierLimits, instances: number): boolean {
-    const { group } = this.facts
-    if (!this.isMultiplexed || this.isEjected || maxFailures < 1) return false
-    const nowMs = group.nowMs()
-    if (!this.serverErrors.failed(nowMs, maxFailures)) return false
-    if (this.state === 'DRAINING' || !group.mayEject(instances) || Math.random() * 100 >= enforcingPercent) return false
-    this.serverErrors.trip(nowMs, { baseMs: baseEjectionMs, maxMs: Infinity, growth: 'linear' })
-    this.isEjected = true
-    return true
+  erred(limits: OutlierLimits, instances: number): boolean {
+    if (!this.isMultiplexed || this.isEjected || this.state === 'DRAINING') return false
+    const counts = this.facts.group.ejectionCounts(instances)
+    return (this.isEjected = ejectAfterError(this.serverErrors, instanceLimitsOf(limits), counts, this.nowMs()))
   }
 
   /**

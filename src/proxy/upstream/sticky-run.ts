@@ -4,7 +4,7 @@
  * switches connections after every run instead, which still loads the instances behind them evenly.
  */
 import type { Clock } from '../../lib/clock.ts'
-import type { PooledConnection } from './pooled-connection.ts'
+import { connectionRanks, type PooledConnection } from './pooled-connection.ts'
 
 export const runLimits = {
   /** Most requests in a run. The limit does not apply if all connections lead to the same instance. */
@@ -33,7 +33,7 @@ export class StickyRun<Lease> {
   next(maxLength: number): PooledConnection<Lease> | undefined {
     const connection = this.#connection
     if (this.#untilMs === 0 || connection === undefined || this.#length >= maxLength) return undefined
-    if (connection.state !== 'READY' || connection.rank > 0 || connection.failures > 0) return undefined
+    if (connection.state !== 'READY' || connection.rank > connectionRanks.best || connection.failures > 0) return undefined
     if (this.#clock.monotonicMs() >= this.#untilMs) return void (this.#untilMs = 0)
     return connection.requests < runLimits.concurrent ? connection : undefined
   }

@@ -30,6 +30,8 @@ export interface DrainedService {
   MovesTo: string[]
   /** The called names and subsets that lead to this service, and have no other healthy target. */
   StaysFor: string[]
+  /** The other services of this cluster that answer its calls. It is absent unless the drain names the service. */
+  RoutedTo?: string[] | undefined
   /** The partners to which the service is exported. Their own entries decide whether their calls have another target. */
   Peers: { Peer: string; Obstacle?: string | undefined }[]
 }
@@ -43,7 +45,7 @@ export interface RemainingCalls {
   Rate: number
   /** In-flight requests and open TCP connections. */
   Open: number
-  Reason: 'no-alternative' | 'open-connection' | 'consul' | 'envoy' | 'guest' | 'edge' | 'other-release' | 'unmeasured'
+  Reason: 'no-alternative' | 'open-connection' | 'routed' | 'consul' | 'envoy' | 'guest' | 'edge' | 'other-release' | 'unmeasured'
   Text: string
 }
 

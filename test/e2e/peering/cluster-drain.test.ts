@@ -124,7 +124,22 @@ await t.test('a dry run lists what would move, and a mistyped name is refused', 
   t.match(stdout, /TCP services .*\n {2}db +moves: this cluster's calls go to db@north/, 'TCP services are apart')
   t.match(await west.cli('drain', 'apii'), { code: 1, stderr: /no instance of "apii"/ })
   t.match(await west.cli('drain', '--peer', 'nort'), { code: 1, stderr: /no peer "nort"/ })
+  t.equal((await west.api('PUT', '/v1/isthmus/drains', { Services: [] }, true)).status, 400, 'an empty list does not mean all')
   t.strictSame((await west.api('GET', '/v1/isthmus/drains')).json, [], 'nothing is stored')
+})
+
+await t.test('the drain of an alias waits for the service that answers it', async t => {
+  await write(west, { Kind: 'service-defaults', Name: 'alias', Protocol: 'http' })
+  await write(west, { Kind: 'service-resolver', Name: 'alias', Redirect: { Service: 'api' } })
+  const { code, stdout } = await until('all proxies have reported', async () => {
+    const result = await west.cli('drain', 'alias', '--wait', '2s')
+    return !result.stderr.includes('Not all proxies') && result
+  })
+  t.equal(code, 2, 'it is not idle')
+  t.match(stdout, /alias +routed to api, which must become idle too/, 'the effects name the service')
+  t.match(stdout, /web@east +api .*a drained name is routed to this service/, 'and so do the remaining calls')
+  await west.api('DELETE', '/v1/isthmus/drains', {})
+  await west.api('DELETE', '/v1/config/service-resolver/alias')
 })
 
 await t.test('a drain moves new calls, cuts nothing, and names the calls that remain', async t => {
@@ -162,6 +177,11 @@ await t.test('status, why, the metrics and the audit log show the drain', async 
 
 await t.test('the drain survives a restart of all processes, and its end returns the calls', async t => {
   await Promise.all([...west.proxies.values()].map(each => each.stop()))
+  const isMentioned = async () => {
+    const { Problems } = (await east.api('GET', '/v1/isthmus/traffic')).json as { Problems: Record<string, string>[] }
+    return Problems.some(({ Severity, Text }) => Severity === 'critical' && /A drain covers .*the peer west/.test(Text!))
+  }
+  await t.resolves(until("west's outage is reported", isMentioned), 'a critical problem of the peer mentions its drain')
   await west.restartAgent()
   await startProxies(west)
   await until('west serves again', async () => (await post(named)) === 'west')

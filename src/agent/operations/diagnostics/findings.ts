@@ -23,7 +23,7 @@ import { capabilityProblems } from './capability-problems.ts'
 import { dialsOurGateway, withoutConsequences } from './causes.ts'
 import { type EarlyTokens, clockProblems, earlyTokenProblems, peerClockProblems } from './clock-problems.ts'
 import { dormantProblems } from './dormant-entries.ts'
-import { drainProblems } from './drain-problems.ts'
+import { drainProblems, mentionDrains } from './drain-problems.ts'
 import { fileProblems } from './file-problems.ts'
 import { guestProblems } from './guest-problems.ts'
 import { downImports, importProblems } from './import-problems.ts'
@@ -117,6 +117,7 @@ export async function viewOf(facts: Facts, by: Authorizer): Promise<View> {
     ),
   ])
   const problems = problemsOf(rows, clusterFacts(facts, by), ofRules).filter(each => !evidence.isRecovered(each))
+  const withDrains = (some: Problem[]) => mentionDrains(some, scene.tables, by)
   const troubled = new Set(problems.map(({ service }) => service))
   rows.services.sort(
     ({ traffic: a }, { traffic: b }) =>
@@ -139,8 +140,14 @@ export async function viewOf(facts: Facts, by: Authorizer): Promise<View> {
       ),
     ])
   let [found, causes]: (Promise<Problem[]> | undefined)[] = []
-  const all = () => (found ??= standing().then(more => inOrder([...problems, ...more])))
-  return { ...rows, problems, all, evidence, causes: () => (causes ??= all().then(each => withoutConsequences(each, scene))) }
+  const all = () => (found ??= standing().then(more => withDrains(inOrder([...problems, ...more]))))
+  return {
+    ...rows,
+    problems: withDrains(problems),
+    all,
+    evidence,
+    causes: () => (causes ??= all().then(each => withoutConsequences(each, scene))),
+  }
 }
 
 /** The agent does other work between two rules, but not within one, so that each rule reads one state of the tables. */

@@ -1,5 +1,6 @@
 /** Predicts which calls a drain moves. It knows the chains and the health of their targets, but not whether a target admits each caller. */
 import { compareText } from '../../../lib/collections/order.ts'
+import { routesOf } from '../../../mesh/access/partner-routes.ts'
 import { isHttpLike } from '../../../mesh/config/protocol.ts'
 import { targetName } from '../../../mesh/explain/why-route.ts'
 import { nameKey, shown } from '../../../mesh/names/service-name.ts'
@@ -31,7 +32,15 @@ export function drainableServices(peer: string, tables: Tables): string[] {
   return names.filter(name => tables.connectInstances(name, peer).value.length > 0)
 }
 
-export function effectsOf(scope: DrainScope, { tables, ...place }: Cluster): DrainedService[] {
+/** Lists the other local services that answer a name by its routes, splits and redirects. Failover targets are where a drain sends calls. */
+export function answeringServices(service: string, { tables, ...place }: Cluster): string[] {
+  const compiled = readChain(tables, { service, ...place }).value
+  const routes = compiled.ok ? routesOf(service, compiled.chain).filter(each => !each.isFailover) : []
+  return [...new Set(routes.map(each => nameKey(each.target)))].filter(each => each !== '' && each !== nameKey(service))
+}
+
+export function effectsOf(scope: DrainScope, cluster: Cluster): DrainedService[] {
+  const { tables, ...place } = cluster
   const { peer } = scope
   const services = drainableServices(peer, tables).filter(name => isDrained(scope, name))
   const rows = new Map(services.map(name => [nameKey(name), rowOf(name, peer, tables)]))
@@ -53,6 +62,10 @@ export function effectsOf(scope: DrainScope, { tables, ...place }: Cluster): Dra
       row.MovesTo = [...new Set([...row.MovesTo, ...others.map(id => targetName(chain, id))])]
       if (others.length === 0) row.StaysFor = [...new Set([...row.StaysFor, subset ? `${called} (${subset})` : called])]
     }
+  }
+  for (const name of (peer === '' && scope.services) || []) {
+    const behind = answeringServices(name, cluster)
+    if (behind.length > 0) rows.getOrInsertComputed(name, () => rowOf(name, peer, tables)).RoutedTo = behind
   }
   return [...rows.values()].sort((a, b) => compareText(a.Service, b.Service))
 }

@@ -7,6 +7,7 @@ export type Reason = RemainingCalls['Reason']
 export const reasonTexts: Readonly<Record<Reason, string>> = {
   'no-alternative': 'no other healthy target admits these calls, or they name this one',
   'open-connection': 'a connection or request from before the drain is still open',
+  routed: 'a drained name is routed to this service, which is not drained; drain it too',
   consul: 'Consul does not follow drains',
   envoy: 'Envoy does not follow drains',
   guest: 'a guest has no other target',

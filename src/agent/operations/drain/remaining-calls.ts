@@ -1,9 +1,9 @@
 /**
  * Finds the calls that still reach drained services, in the proxies' reports. The services of this cluster are measured by their own
- * sidecars, and those of a peer by the sidecars of their callers.
+ * sidecars and by those of the services that they are routed to. The services of a peer are measured by the sidecars of their callers.
  */
 import { compareText } from '../../../lib/collections/order.ts'
-import { isSameName, shown } from '../../../mesh/names/service-name.ts'
+import { isSameName, nameKey, shown } from '../../../mesh/names/service-name.ts'
 import { isDrained, type DrainScope } from '../../../mesh/routing/drain.ts'
 import { isEdgeKind } from '../../../mesh/snapshot/edge-listener.ts'
 import type { DrainCalls, RemainingCalls } from '../../../wire/peering/drains.ts'
@@ -14,7 +14,7 @@ import { rounded } from '../../mesh/traffic/rate-sum.ts'
 import { isProxyDown } from '../../mesh/traffic/registered-proxies.ts'
 import type { TrafficScene } from '../../mesh/traffic/traffic-rows.ts'
 import { isTerminating } from '../../state/catalog/entries/linked-services.ts'
-import { drainableServices } from './effects.ts'
+import { answeringServices, drainableServices } from './effects.ts'
 import { obstacleOf, reasonTexts, type Reason } from './reasons.ts'
 
 /** A running sidecar, or a gateway that makes or serves calls as one does. */
@@ -32,6 +32,8 @@ export interface Flow {
   rate: number
   open: number
   isFromOutside?: boolean
+  /** True if the target is not drained, but answers a name that is. */
+  isRouted?: boolean
 }
 
 /** The flows that are not visible to the reader are added up in one row, so that the cluster never looks idle to a restricted token. */
@@ -65,15 +67,18 @@ function runningProxies(scene: TrafficScene): Proxy[] {
 }
 
 /** A terminating gateway reports its callers for all of its services together, so it counts if it serves a drained one. */
-function flowsToCluster(scope: DrainScope, proxies: readonly Proxy[], { tables }: TrafficScene): Flow[] {
-  const instances = (scope.services ?? drainableServices('', tables)).flatMap(name => tables.connectInstances(name).value)
+function flowsToCluster(scope: DrainScope, proxies: readonly Proxy[], { tables, datacenter }: TrafficScene): Flow[] {
+  const routed = scope.services?.flatMap(name => answeringServices(name, { tables, datacenter, trustDomain: '' })) ?? []
+  const services = scope.services && [...new Set([...scope.services, ...routed])]
+  const isRouted = ({ service }: Target) => routed.includes(nameKey(service)) && !isDrained(tables.drain('').value, service)
+  const instances = (services ?? drainableServices('', tables)).flatMap(name => tables.connectInstances(name).value)
   const gateways = instances.filter(isTerminating).map(each => each.service.service)
-  const withGateways = { peer: '', services: scope.services?.concat(gateways) }
+  const withGateways = { peer: '', services: services?.concat(gateways) }
   const natives = instances.filter(each => each.service.connect.native && !isProxyDown(each))
   return [
     ...proxies.filter(each => isDrained(withGateways, each.service)).flatMap(inboundFlows),
     ...natives.map(({ service }) => unmeasured(service.service)),
-  ]
+  ].map(flow => Object.assign(flow, { isRouted: isRouted(flow.target) }))
 }
 
 function flowsToPeer(scope: DrainScope, proxies: readonly Proxy[]): Flow[] {
@@ -118,8 +123,9 @@ function outboundFlows({ service, reports }: Proxy, peer: string): Flow[] {
   return flows.filter(each => isSameName(each.target.peer, peer) && each.rate + each.open > 0)
 }
 
-function reasonOf({ caller, rate, open, isFromOutside }: Flow, proxies: readonly Proxy[], { tables }: TrafficScene): Reason {
+function reasonOf({ caller, rate, open, isFromOutside, isRouted }: Flow, proxies: readonly Proxy[], { tables }: TrafficScene): Reason {
   if (caller === undefined) return isFromOutside ? 'edge' : 'unmeasured'
+  if (isRouted) return 'routed'
   if (rate === 0 && open > 0) return 'open-connection'
   const peering = caller.peer === '' ? undefined : tables.peering(caller.peer).value
   if (peering) return obstacleOf(peering) ?? 'no-alternative'

@@ -102,9 +102,10 @@ function effectsText(services: readonly DrainedService[], { peer }: DrainScope):
   ].join('\n')
 }
 
-function effectRows({ Service, MovesTo, StaysFor, Peers }: DrainedService): string[][] {
+function effectRows({ Service, MovesTo, StaysFor, RoutedTo, Peers }: DrainedService): string[][] {
   const following = Peers.filter(each => !each.Obstacle).map(each => each.Peer)
   const effects = [
+    ...(RoutedTo ? [`routed to ${listed(RoutedTo)}, which must become idle too`] : []),
     ...(MovesTo.length > 0 ? [`moves: this cluster's calls go to ${listed(MovesTo)}`] : []),
     ...(StaysFor.length > 0 ? [`stays: this cluster's calls to ${listed(StaysFor)} have no other healthy target`] : []),
     ...(following.length > 0 ? [`moves: the calls of ${listed(following)}, if they have another target`] : []),

@@ -3,10 +3,12 @@ import { MeshError } from '../../../../../lib/errors.ts'
 import { managementAuthorizer } from '../../../../../mesh/acl/authorizer.ts'
 import { isSameName, nameKey } from '../../../../../mesh/names/service-name.ts'
 import { drainSubject, type DrainScope } from '../../../../../mesh/routing/drain.ts'
+import { chainKinds } from '../../../../../mesh/routing/routed-names.ts'
 import { drainCallsPath, DrainRequest, drainsPath, type DrainJson } from '../../../../../wire/peering/drains.ts'
 import { mayRead } from '../../../../mesh/traffic/traffic-rows.ts'
 import { drainableServices, effectsOf } from '../../../../operations/drain/effects.ts'
 import { remainingCalls } from '../../../../operations/drain/remaining-calls.ts'
+import { badRequest } from '../../errors.ts'
 import { handlerDemands, permission } from '../../needs.ts'
 import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
@@ -25,12 +27,13 @@ function demand({ caller }: Call, { peer, services }: DrainScope, access: 'read'
 
 function requestOf(call: Call): { scope: DrainScope; isDryRun: boolean } {
   const { peer, services, dryRun = false } = decodeBody(call.body, DrainRequest, { prefix: 'Request decode failed' })
+  if (services?.length === 0) throw badRequest('Services is empty; name the services, or omit the field for all of them')
   const scope = scopeOf(peer, services)
   demand(call, scope, 'write')
   return { scope, isDryRun: dryRun }
 }
 
-const serviceKinds = ['service-defaults', 'service-resolver', 'service-intentions'] as const
+const serviceKinds = ['service-defaults', 'service-intentions', ...chainKinds] as const
 
 /** Refuses a mistyped name, because its drain would look idle at once. */
 function checkNames({ peer, services = [] }: DrainScope, { unfiltered: tables }: Call): void {

@@ -48,8 +48,10 @@ export async function agentEntries(client: AgentClient, more: readonly ConfigEnt
   const defaultAction = (chain ?? self).headers['x-consul-default-acl-policy'] === 'allow' ? 'allow' : 'deny'
   const services = Object.keys(await read(client.json('GET', '/v1/catalog/services'))).filter(each => !each.endsWith('-sidecar-proxy'))
   const revocations = await agentRevocations(client)
+  // Only a peering with the name of the datacenter changes how the entries are read. One that cannot be read is assumed to exist.
+  const peering = await read(client.call('GET', apiPath('/v1/peering/*', datacenter), {}, [400, 403, 404, 500]))
   return {
-    entries: new EntrySet([...entries, ...more], undefined, revocations),
+    entries: new EntrySet([...entries, ...more], undefined, revocations, () => peering.status !== 404),
     context: { datacenter, defaultAction },
     services,
     lacksRevocations: !revocations,

@@ -19,6 +19,8 @@ export function chainEntries(bodies: readonly unknown[]): ChainEntries {
     splitter: name => find('service-splitter', name),
     resolver: name => find('service-resolver', name),
     serviceDefaults: name => find('service-defaults', name),
+    samenessGroup: name => find('sameness-group', name),
+    groups: () => entries.filter(each => each.kind === 'sameness-group'),
     proxyDefaults: () => find('proxy-defaults', 'global'),
   }
 }

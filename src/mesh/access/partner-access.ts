@@ -20,6 +20,7 @@ import type { DiscoveryChain } from '../routing/discovery-chain.ts'
 import type { EntrySet } from '../validation/entry-set.ts'
 import { mayMatchBoth, routesOf, type PartnerRoute } from './partner-routes.ts'
 import { coversShare } from './route-samples.ts'
+import type { Membership } from '../routing/own-name.ts'
 
 export interface RoutedEntries extends IntentionEntries {
   /** Returns undefined for a name whose calls go only to its own instances. */
@@ -59,8 +60,8 @@ export interface NameAccess {
   limits: Quota | undefined
 }
 
-/** Adapts a lookup of config entries. */
-export function routedEntries(get: EntrySet['get'], place: { partition: string; datacenter: string }): RoutedEntries {
+/** Adapts a lookup of config entries. The groups of `place` are read again with `get`, which may return other versions of them. */
+export function routedEntries(get: EntrySet['get'], place: { partition: string; datacenter: string } & Membership): RoutedEntries {
   const entries = {
     partition: place.partition,
     router: (name: string) => get('service-router', name),
@@ -69,6 +70,8 @@ export function routedEntries(get: EntrySet['get'], place: { partition: string; 
     serviceDefaults: (name: string) => get('service-defaults', name),
     proxyDefaults: () => get('proxy-defaults', 'global'),
     samenessGroup: (name: string) => get('sameness-group', name),
+    groups: () => place.groups?.().flatMap(({ name }) => get('sameness-group', name) ?? []) ?? [],
+    hasPeering: place.hasPeering,
   }
   const chains = new Map<string, DiscoveryChain | undefined>()
   return {

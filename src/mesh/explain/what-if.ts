@@ -12,6 +12,7 @@ import { Outcomes, routingText, type Outcome, type OutcomeCall, type OutcomeCont
 import type { Verdict } from './why-report.ts'
 import { byteString } from '../match/path.ts'
 import { groupReferringKinds, groupsNamedBy } from '../sharing/group-expansion.ts'
+import { isOwnName } from '../routing/own-name.ts'
 
 export interface ChangedCase {
   call: BoundaryCase
@@ -75,6 +76,7 @@ export function* whatIf(
   for (const call of inMesh.cases) {
     // Lets a server do other work between two calls.
     yield
+    if (sets.some(set => isOwnName(call.source.peer, context.datacenter, set))) continue
     compare(call, found, [asked => then.of(asked), asked => now.of(asked)])
   }
   return { ...found, unsampled: [...new Set([...unsampled, ...inMesh.unsampled])], cut: found.cut || inMesh.cut }

@@ -31,9 +31,10 @@ import {
 import { withFallbacks } from './split-fallbacks.ts'
 import { internalSni } from '../names/sni.ts'
 import { defaultPartition, partitionOf } from '../names/partition-name.ts'
+import { isOwnName, type Membership } from './own-name.ts'
 
 /** Reads the config entries of one partition by service name. Entries of other partitions are never read. */
-export interface ChainEntries {
+export interface ChainEntries extends Membership {
   /** The partition of the entries; absent for `default`. */
   readonly partition?: string
   router(service: string): ServiceRouter | undefined
@@ -229,13 +230,24 @@ class ChainCompiler {
 
   /** Returns the target of a route or split that belongs to the service `own`. */
   #destination({ service, serviceSubset = '', peer, partition }: FailoverTarget, own: string): Target {
-    if (peer) return { service: service || own, peer, partition: this.#partition }
+    if (this.#isPeer(peer)) return { service: service || own, peer, partition: this.#partition }
     return {
       service: service || own,
       serviceSubset,
       partition: partitionOf(partition, this.#partition),
       datacenter: this.#request.datacenter,
     }
+  }
+
+  #isPeer(name: string | undefined, membership: Membership = this.#entries): boolean {
+    return Boolean(name) && !isOwnName(name, this.#request.datacenter, membership)
+  }
+
+  /** A destination that names this cluster skips a splitter that would send its calls to a peer. */
+  #follow(destination: FailoverTarget, own: string): NextNode {
+    const target = this.#destination(destination, own)
+    const splits = destination.peer && !target.peer ? this.#entries.splitter(target.service)?.splits : undefined
+    return splits?.some(each => this.#isPeer(each.peer)) ? this.#resolver(target) : this.#splitterOrResolver(target)
   }
 
   #effectiveProtocol(): string {
@@ -267,7 +279,7 @@ class ChainCompiler {
     this.#record(service)
     const node: ChainNode = { type: 'router', name: `${entry.name}.default.${this.#partition}`, routes: [] }
     for (const definition of entry.routes ?? []) {
-      const next = this.#splitterOrResolver(this.#destination(definition.destination ?? {}, service))
+      const next = this.#follow(definition.destination ?? {}, service)
       node.routes!.push({ definition, nextNode: keyOf(next.node), via: next.via })
     }
     const rest = this.#splitterOrResolver(this.#destination({}, service))
@@ -314,7 +326,7 @@ class ChainCompiler {
 
   #split(split: Split, own: string): NextNode {
     const target = this.#destination(split, own)
-    return target.service === own ? this.#resolver(target) : this.#splitterOrResolver(target)
+    return target.service === own ? this.#resolver(target) : this.#follow(split, own)
   }
 
   /**
@@ -392,7 +404,8 @@ class ChainCompiler {
   #members(name: string): readonly GroupMember[] {
     const group = this.#entries.samenessGroup?.(name)
     if (group === undefined) throw new InvalidChain(`there is no sameness-group ${JSON.stringify(name)}; write that entry first`)
-    return membersOfGroup(group, this.#partition)
+    const membership = { groups: () => [group], hasPeering: this.#entries.hasPeering }
+    return membersOfGroup(group, this.#partition).filter(({ peer }) => !peer || this.#isPeer(peer, membership))
   }
 
   /** Without a mode of its own, a failover has the policy of proxy-defaults. */

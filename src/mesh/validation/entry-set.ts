@@ -11,6 +11,7 @@ import { withRevokedImports } from '../authorization/imports.ts'
 import type { ImportedServices } from '../config/imported-services.ts'
 import { enforcedEntries } from '../authorization/enforced-entries.ts'
 import { Revocations } from '../revocation/revocations.ts'
+import type { Membership } from '../routing/own-name.ts'
 
 export interface EntryName {
   kind: ConfigEntryKind
@@ -29,6 +30,7 @@ export function entryKey({ kind, name }: EntryName): string {
 export class EntrySet implements ChainEntries {
   readonly partition: string
   readonly revocations: Revocations
+  readonly hasPeering: Membership['hasPeering']
   readonly get: <K extends ConfigEntryKind>(kind: K, name: string) => EntryOf<K> | undefined
   /** The entries without derived denials. */
   readonly #entries: Map<string, ConfigEntry>
@@ -36,10 +38,11 @@ export class EntrySet implements ChainEntries {
   #imports: readonly ImportedServices[] | undefined
 
   /** `partition` defaults to the name of the exported-services entry among `entries`, or else to `default`. */
-  constructor(entries: Iterable<ConfigEntry>, partition?: string, revocations = Revocations.none) {
+  constructor(entries: Iterable<ConfigEntry>, partition?: string, revocations = Revocations.none, hasPeering?: Membership['hasPeering']) {
     this.#entries = new Map(Array.from(entries, entry => [keyOf(entry.kind, configEntryName(entry)), entry]))
     this.partition = partition ?? this.#ofKind('exported-services').map(configEntryName)[0] ?? defaultPartition
     this.revocations = revocations
+    this.hasPeering = hasPeering
     const written = {
       partition: this.partition,
       get: <K extends ConfigEntryKind>(kind: K, name: string) => this.#entries.get(keyOf(kind, name)) as EntryOf<K> | undefined,
@@ -63,11 +66,11 @@ export class EntrySet implements ChainEntries {
   }
 
   inPartition(partition: string | undefined): EntrySet {
-    return partition === undefined ? this : new EntrySet(this.#entries.values(), partition, this.revocations)
+    return partition === undefined ? this : new EntrySet(this.#entries.values(), partition, this.revocations, this.hasPeering)
   }
 
   withRevocations(revocations: Revocations): EntrySet {
-    return revocations === this.revocations ? this : new EntrySet(this.#entries.values(), this.partition, revocations)
+    return revocations === this.revocations ? this : new EntrySet(this.#entries.values(), this.partition, revocations, this.hasPeering)
   }
 
   /**
@@ -82,7 +85,7 @@ export class EntrySet implements ChainEntries {
       const stored = kept.get(keyOf(entry.kind, configEntryName(entry)))
       return { ...keepRestrictions(stored, entry), createIndex: stored?.createIndex ?? youngest + 1 + i }
     })
-    return new EntrySet([...kept.values(), ...written], this.partition, this.revocations)
+    return new EntrySet([...kept.values(), ...written], this.partition, this.revocations, this.hasPeering)
   }
 
   all<K extends ConfigEntryKind>(kind: K): readonly EntryOf<K>[] {
@@ -108,6 +111,7 @@ export class EntrySet implements ChainEntries {
   serviceDefaults = (service: string) => this.get('service-defaults', service)
   proxyDefaults = () => this.get('proxy-defaults', 'global')
   samenessGroup = (name: string) => this.get('sameness-group', name)
+  groups = () => this.all('sameness-group')
   defaultGroup = () => this.all('sameness-group').find(each => each.defaultForFailover)
 }
 

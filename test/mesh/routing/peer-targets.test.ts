@@ -3,6 +3,8 @@ import t from 'tap'
 import { compileRouting, type ResolverPlan, type SplitterPlan } from '../../../src/mesh/routing/routing.ts'
 import { unknownPeerNotes } from '../../../src/mesh/validation/unknown-peer-notes.ts'
 import { chainOf, entryOf } from '../../support/chain-entries.ts'
+import { EntrySet } from '../../../src/mesh/validation/entry-set.ts'
+import { compileChain } from '../../../src/mesh/routing/discovery-chain-compiler.ts'
 
 const http = { Kind: 'proxy-defaults', Config: { protocol: 'http' } }
 const resolver = (Name: string, fields: object) => ({ Kind: 'service-resolver', Name, ...fields })
@@ -90,6 +92,21 @@ t.test('the stable subset takes over, and no other', async t => {
   t.strictSame(heirs('v3', 90, 10), [], 'none if the default subset has no split')
   t.strictSame(heirs(undefined, 5, 90, 5), ['v2.api'], 'without a default, the heaviest')
   t.strictSame(heirs(undefined, 20, 40, 40), ['v2.api'], 'or the first of equals')
+})
+
+t.test("the cluster's own name is local in a route or split, if a group lists it and no peering has it", async t => {
+  const group = { Kind: 'sameness-group', Name: 'shop', Members: [{ Peer: 'east' }, { Peer: 'west' }] }
+  const split = splitter('api', { Weight: 50, Peer: 'east' }, { Weight: 50, Peer: 'west' })
+  const router = { Kind: 'service-router', Name: 'api', Routes: [{ Destination: { Peer: 'east' } }] }
+  t.strictSame(targets('api', group, split), ['api'], 'a split')
+  t.strictSame(targets('api', split), ['api@east'], 'not without the group')
+  t.equal(compile('api', group, split, router).routes[0]!.next.kind, 'resolver', 'a route is not split to a peer again')
+  t.strictSame(targets('old', group, resolver('old', { Redirect: { Service: 'api', Peer: 'east' } })), ['api@east'], 'a redirect is not')
+  const toGroup = resolver('api', { Failover: { '*': { SamenessGroup: 'shop' } } })
+  t.strictSame(targets('api', group, toGroup), ['api', 'api@west'], 'a failover to the group has no such peer')
+  const peered = new EntrySet([http, group, split].map(entryOf), undefined, undefined, name => name === 'east')
+  const compiled = compileChain({ service: 'api', datacenter: 'east', trustDomain: '' }, peered)
+  t.ok(compiled.ok && Object.values(compiled.chain.targets).some(each => each.peer === 'east'), 'a peering keeps its name')
 })
 
 t.test('a write warns of a peer that does not exist', async t => {

@@ -28,6 +28,9 @@ import { configEntryName } from '../../../mesh/validation/config-entry-check.ts'
 import { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import { AccessReport } from '../../../wire/sharing/access-report.ts'
 import type { StoredPeering } from '../../../mesh/peering/peering.ts'
+import { storedEntriesOf } from '../../state/catalog/entries/changed-tables.ts'
+import type { SamenessGroup } from '../../../mesh/config/sameness-group.ts'
+import { isOwnName } from '../../../mesh/routing/own-name.ts'
 
 export interface Effects extends AccessChanges {
   /** New warnings about shares whose routes refuse calls, or escape their terms. */
@@ -108,7 +111,7 @@ export function effectsOfChanges(
       yield [{ peer }, distinct(exported.includes('*') ? ['*', ...exported, ...allNames()] : [...exported, ...(affected ?? [])])]
     }
   }
-  return compare([before, after], scope(), source, { links, peerings })
+  return compare([before, after], scope(), source, { links, peerings, groups: groupsAmong(changes.flatMap(each => each.versions)) })
 }
 
 /** Compares all access, including that of local callers and other partitions. `only` limits the comparison to these names. */
@@ -129,13 +132,17 @@ export function effectsOfRestore(
     }
   }
   const links = all.flatMap(each => (each.kind === 'terminating-gateway' ? each.name : []))
-  return compare(sets.map(each => each.get) as [Get, Get], scope(), source, { links, defaultActions })
+  return compare(sets.map(each => each.get) as [Get, Get], scope(), source, { links, defaultActions, groups: groupsAmong(all) })
 }
+
+const groupsAmong = (entries: readonly (ConfigEntry | undefined)[]) => entries.filter(each => each?.kind === 'sameness-group')
 
 /** The inputs of an access comparison, other than config entries, that differ before and after a change. */
 interface Differences {
   /** The terminating gateways whose links may have changed. */
   links: readonly string[]
+  /** The versions of the sameness groups that may have changed. */
+  groups: readonly SamenessGroup[]
   peerings?: ReadonlyMap<string, number>
   defaultActions?: ('allow' | 'deny')[]
 }
@@ -144,9 +151,12 @@ async function compare(
   versions: [Get, Get],
   scope: Iterable<[Origin, string[]]>,
   source: SharingSource,
-  { links, peerings, defaultActions = [] }: Differences,
+  { links, groups, peerings, defaultActions = [] }: Differences,
 ): Promise<Effects> {
   const { tables, datacenter } = source
+  const stored = storedEntriesOf(tables, datacenter)
+  const place = { ...stored, groups: () => [...stored.groups!(), ...groups] }
+  const others = Iterator.from(scope).filter(([{ peer = '' }]) => peerings?.has(peer) || !isOwnName(peer, datacenter, place))
   const gateways = links.length > 0 ? [...links, ...tables.configEntries('terminating-gateway').value.map(each => each.name)] : []
   const isLinked = (service: string, get: Get) =>
     gateways.some(each => get('terminating-gateway', each)?.services?.some(({ name }) => name === '*' || isSameName(name, service)))
@@ -156,7 +166,7 @@ async function compare(
       !isLinked(service, get) &&
       isLinked(service, versions[1 - side]!) &&
       tables.connectInstances(service).value.every(isTerminating)
-    const entries = { ...routedEntries(get, { partition: tables.partitionName, datacenter }), isUnserved }
+    const entries = { ...routedEntries(get, place), isUnserved }
     const access = new PartnerAccess(entries, { defaultAction: defaultActions[side] ?? 'deny' })
     return { get, access, isCallable: (name, origin) => peerings?.get(origin.peer ?? '') !== side && isCallable(name, origin, get, tables) }
   }) as [AccessState, AccessState]
@@ -167,7 +177,7 @@ async function compare(
     const known = all.length > 0 ? routeNotes(before, former).map(plainText) : []
     notes.push(...all.filter(each => !known.includes(each.Advice)))
   }
-  return { ...(await runInSlices(accessChanges(states, scope, present.mayRead, addNotes))), notes }
+  return { ...(await runInSlices(accessChanges(states, others, present.mayRead, addNotes))), notes }
 }
 
 function isCallable(name: string, { peer, partition }: Origin, get: Get, tables: Tables): boolean {

@@ -20,11 +20,13 @@ const hasExpiry = (entry: ConfigEntry | undefined) => entry?.kind === 'service-i
 /** The cache of one listing. It takes over the rows of the previous listing that are still valid. */
 export class RowCache {
   readonly #entries: EntrySet
+  readonly #ownName: string | undefined
   readonly #byName = new Map<string, { rows: ShareRow[]; readKeys: string[] }>()
 
-  constructor(entries: EntrySet, previous?: RowCache) {
+  constructor(entries: EntrySet, ownName: string | undefined, previous?: RowCache) {
     this.#entries = entries
-    if (!previous || previous.#entries.revocations !== entries.revocations) return
+    this.#ownName = ownName
+    if (!previous || previous.#entries.revocations !== entries.revocations || previous.#ownName !== ownName) return
     const changed = new Set([...new Set(entries.entries()).symmetricDifference(new Set(previous.#entries.entries()))].map(keyOf))
     for (const [name, cached] of previous.#byName) if (!cached.readKeys.some(key => changed.has(key))) this.#byName.set(name, cached)
   }

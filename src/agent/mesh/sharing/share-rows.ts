@@ -60,7 +60,7 @@ export async function allShareRows(
   const { tables } = source
   const entries = entrySetOf(tables)
   const view = sharingView(source, (kind, name) => entries.get(kind, name))
-  const cache = new RowCache(entries, readsAll ? lastListings.get(tables) : undefined)
+  const cache = new RowCache(entries, view.ownName, readsAll ? lastListings.get(tables) : undefined)
   const ofEntry: EntryRows = entry =>
     cache.rowsOf(entry.name, ({ get, markVolatile }) => {
       // A view caches what it has read, so each entry needs one of its own.
@@ -77,7 +77,7 @@ export async function allShareRows(
     })
   const rows = await runInSlices(listRows(view, visible, ofEntry, () => true))
   if (readsAll) lastListings.set(tables, cache)
-  return { view, rows }
+  return { view, rows: rows.filter(each => each.Peer !== view.ownName || !each.Group) }
 }
 
 /** Returns the function that completes a row. `onCatalogRead` is called if a row depends on the registered services. */

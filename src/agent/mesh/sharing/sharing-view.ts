@@ -8,6 +8,8 @@ import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import type { ProxyStream, ConcernedProxies } from '../../../wire/cluster/server-link.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { CheckServiceNode } from '../../../mesh/catalog/service.ts'
+import { storedEntriesOf } from '../../state/catalog/entries/changed-tables.ts'
+import { isOwnName } from '../../../mesh/routing/own-name.ts'
 
 export interface SharingSource {
   tables: Tables
@@ -21,6 +23,8 @@ export interface SharingSource {
 export interface SharingView extends NoteContext {
   tables: Tables
   access: PartnerAccess
+  /** The name of this cluster, if its sameness groups list it as a peer. */
+  ownName: string | undefined
 }
 
 export function storedEntries(tables: Pick<Tables, 'configEntry'>): EntrySet['get'] {
@@ -32,7 +36,9 @@ export function sharingView(
   get = storedEntries(tables),
 ): SharingView {
   const partition = tables.partitionName
-  const access = new PartnerAccess(routedEntries(get, { partition, datacenter }))
+  const place = storedEntriesOf(tables, datacenter)
+  const ownName = isOwnName(datacenter, datacenter, place) ? datacenter : undefined
+  const access = new PartnerAccess(routedEntries(get, place))
   const exports = get('exported-services', partition)
   const envoys = proxies.filter(each => each.isEnvoy)
   const incapableProxy: IncapableProxy = ({ name, target, peer, term }) => {
@@ -48,7 +54,7 @@ export function sharingView(
     const isBeyondEnvoy = term === 'jwt' || term === 'quota' || (term === 'paths' && isEditedByEnvoy())
     return isBeyondEnvoy ? { text: 'a sidecar there is an Envoy', refusesCalls: term !== 'quota' } : undefined
   }
-  return { tables, access, mayRead, incapableProxy, isExported: (service, peer) => isExportedToPeer(exports, service, peer) }
+  return { tables, access, ownName, mayRead, incapableProxy, isExported: (service, peer) => isExportedToPeer(exports, service, peer) }
 }
 
 /** Selects the proxies that apply the shares of these names across routes. Undefined if there are no such routes. */

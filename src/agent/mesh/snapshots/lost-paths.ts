@@ -8,6 +8,7 @@ import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { Intentions } from '../../../mesh/snapshot/snapshot.ts'
 import type { EntrySet } from '../../../mesh/validation/entry-set.ts'
 import type { SnapshotBuilder, SnapshotContext } from './snapshot-builder.ts'
+import { membershipOf } from '../../state/catalog/entries/changed-tables.ts'
 
 export function markLostPaths(
   sources: Intentions['sources'],
@@ -16,7 +17,7 @@ export function markLostPaths(
   { tables, datacenter }: SnapshotContext,
 ): Intentions['sources'] {
   const get: EntrySet['get'] = (kind, entry) => builder.read(tables.configEntry(kind, entry))
-  const access = new PartnerAccess(routedEntries(get, { partition: tables.partitionName, datacenter }))
+  const access = new PartnerAccess(routedEntries(get, { partition: tables.partitionName, datacenter, ...membershipOf(tables, builder) }))
   const leadsToTarget = (route: { target: string }) => isSameName(route.target, target)
   const isLost = (called: NameAccess) =>
     called.unshared.some(leadsToTarget) ||

@@ -10,12 +10,13 @@ import type { Origin } from '../../../mesh/authorization/effective-access.ts'
 import { storedEntries } from '../../mesh/sharing/sharing-view.ts'
 import { PartnerAccess, routedEntries } from '../../../mesh/access/partner-access.ts'
 import type { AccessParts } from './request.ts'
+import { storedEntriesOf } from '../../state/catalog/entries/changed-tables.ts'
 
 /** The result has only the intentions that `by` may read. A service counts as exported if an exported service routes to it. */
 export function accessRules(tables: Tables, { acl, config }: Pick<AccessParts, 'acl' | 'config'>, by: Authorizer): AccessRules {
   const exports = tables.configEntry('exported-services', tables.partitionName).value
   const mayRead = (name: string) => by.allows('intention', 'read', name)
-  const entries = routedEntries(storedEntries(tables), { partition: tables.partitionName, datacenter: config.datacenter })
+  const entries = routedEntries(storedEntries(tables), storedEntriesOf(tables, config.datacenter))
   return {
     access: new PartnerAccess(entries, { defaultAction: acl.defaultIntentionPolicy }),
     mayRead,

@@ -10,7 +10,6 @@ import { isSameName } from '../../../mesh/names/service-name.ts'
 import type { CheckServiceNode } from '../../../mesh/catalog/service.ts'
 import { namesLeadingTo, readChain, type ChainTables } from './entries/chains.ts'
 import { readTogether } from './tables/read-set.ts'
-import type { Tables } from './tables/tables.ts'
 import type { Reading } from './tables/topics.ts'
 
 export type Cluster = Pick<ChainRequest, 'datacenter' | 'trustDomain'>
@@ -36,11 +35,7 @@ export function exportedTargets(tables: ChainTables, service: string, cluster: C
 }
 
 /** Partitions whose callers may reach a service, sorted: it is exported to them under its own name, or under a name whose chain leads to it. */
-export function callingPartitions(
-  tables: ChainTables & Pick<Tables, 'configEntries'>,
-  service: string,
-  cluster: Cluster,
-): Reading<string[]> {
+export function callingPartitions(tables: ChainTables, service: string, cluster: Cluster): Reading<string[]> {
   return readTogether(reads => {
     const entry = reads.read(tables.configEntry('exported-services', tables.partitionName))
     if (!exportsToPartitions(entry)) return []

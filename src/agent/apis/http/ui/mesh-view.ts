@@ -11,6 +11,8 @@ import { flowsOf } from './flows.ts'
 import { readRegistrations } from './registrations.ts'
 import { callRate, inboundRate, readTraffic } from './usage-views.ts'
 import type { ViewCall } from './view.ts'
+import { membershipOf } from '../../../state/catalog/entries/changed-tables.ts'
+import { isOwnName } from '../../../../mesh/routing/own-name.ts'
 
 export const meshLimits = { nodes: 40, edges: 120, neighbours: 4 } as const
 
@@ -93,7 +95,8 @@ async function readGraph(call: ViewCall): Promise<MeshGraph> {
   graphs.set(problems, { registered, graph })
   for (const [service, upstream] of registered.upstreams.values()) graph.link(local(service), upstream)
   for (const { name, consumers } of agent.tables.configEntry('exported-services', unfiltered.partitionName).value?.services ?? [])
-    for (const { peer = '', partition } of consumers) graph.link({ service: '', peer, partition }, local(name))
+    for (const { peer = '', partition } of consumers)
+      if (!isOwnName(peer, agent.config.datacenter, membershipOf(unfiltered))) graph.link({ service: '', peer, partition }, local(name))
   for (const each of services.filter(({ kind }) => kind === 'sidecar'))
     Object.assign(graph.node(local(each.service)) ?? {}, inboundRate(each))
   for (const { source, target, rates, denied = 0 } of flowsOf(services))

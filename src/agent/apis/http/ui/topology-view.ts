@@ -17,6 +17,8 @@ import { failoversOf } from './failovers.ts'
 import { backendName, VisibleGateways } from './gateway-views.ts'
 import { nameIn, readRegistrations, upstreamsOf } from './registrations.ts'
 import type { ViewCall } from './view.ts'
+import { membershipOf } from '../../../state/catalog/entries/changed-tables.ts'
+import { isOwnName } from '../../../../mesh/routing/own-name.ts'
 
 type Caller = Pick<Neighbour, keyof ServiceName | 'gateway' | 'calls'>
 
@@ -28,7 +30,13 @@ const maxNeighbours = 100
 export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
   const { agent, unfiltered, caller, query } = call
   const self = { service: query.get('name'), peer: query.get('peer') }
-  const entries = new EntrySet(reads.read(unfiltered.configEntries()), unfiltered.partitionName, reads.read(unfiltered.revocations()))
+  const { hasPeering } = membershipOf(unfiltered, reads)
+  const entries = new EntrySet(
+    reads.read(unfiltered.configEntries()),
+    unfiltered.partitionName,
+    reads.read(unfiltered.revocations()),
+    hasPeering,
+  )
   const outcomes = new Outcomes(entries, {
     datacenter: agent.config.datacenter,
     defaultAction: agent.acl.defaultIntentionPolicy,
@@ -74,7 +82,10 @@ export function topologyView(call: ViewCall, reads: ReadSet): TopologyView {
     const calls = services.find(leadsHere)
     return calls === undefined ? [] : [{ ...gateway, calls }]
   })
-  const callers = visible<Caller>([...callersOf(self, call, reads), ...entrances])
+  const callers = visible<Caller>([
+    ...callersOf(self, call, reads).filter(({ peer }) => !isOwnName(peer, agent.config.datacenter, entries)),
+    ...entrances,
+  ])
   const exitsOf = (name: ServiceName) => (isLocal(name) ? gateways.exitsOf(name.service) : [])
   const behind = edges.flatMap(({ entry, services }) => (self.peer === '' && isSameName(entry.name, self.service) ? services : []))
   const sidecars = self.peer === '' ? reads.read(agent.tables.connectInstances(self.service)) : []

@@ -18,7 +18,7 @@ import {
   type CompiledChain,
 } from '../../../../mesh/routing/discovery-chain-compiler.ts'
 import { type ChainTarget, type DiscoveryChain, targetId } from '../../../../mesh/routing/discovery-chain.ts'
-import { nameKey } from '../../../../mesh/names/service-name.ts'
+import { isSameName, nameKey } from '../../../../mesh/names/service-name.ts'
 import { readTogether } from '../tables/read-set.ts'
 import { routingDefaults } from '../tables/routing-defaults.ts'
 import type { Tables } from '../tables/tables.ts'
@@ -28,8 +28,9 @@ import { asWritten, groupsNamedBy } from '../../../../mesh/sharing/group-expansi
 import type { Change } from '../../../../mesh/access/entry-changes.ts'
 import { changedTables, type EntryTables } from './changed-tables.ts'
 import { demandLength } from './chain-lengths.ts'
+import { targetsOf } from '../../../../mesh/validation/unknown-peer-notes.ts'
 
-export type ChainTables = Pick<Tables, 'configEntry' | 'defaultGroup' | 'indexOf' | 'partitionName' | 'peering'>
+export type ChainTables = Pick<Tables, 'configEntry' | 'configEntries' | 'defaultGroup' | 'indexOf' | 'partitionName' | 'peering'>
 type ListTables = Pick<Tables, 'configEntries'>
 
 /** Reads entries from the tables and records which ones were read. */
@@ -54,6 +55,8 @@ class TableEntries implements ChainEntries {
     const group = this.#read(this.#tables.defaultGroup())
     return group && this.samenessGroup(group.name)
   }
+  groups = () => this.#read(this.#tables.configEntries('sameness-group'))
+  hasPeering = (name: string) => this.#read(this.#tables.peering(name)) !== undefined
   regionOfPeer = (peer: string) => this.#read(this.#tables.peering(peer))?.remote.locality?.region
 
   #get<K extends ConfigEntryKind>(kind: K, name: string): EntryOf<K> | undefined {
@@ -150,7 +153,7 @@ export function demandValidChains(before: EntryTables, after: EntryTables, datac
   const entries = new TableEntries(after)
   const stored = new TableEntries(before)
   const changed = `${change.kind}/${change.name}`
-  for (const service of concerned(before, after, change)) {
+  for (const service of concerned(before, after, change, datacenter)) {
     const request = { service, datacenter }
     const compiled = measureChain(request, entries)
     if (!compiled.ok) throw new MeshError('invalid', compiled.problem, { reason: compiled.reason })
@@ -210,7 +213,7 @@ function exportedNames(tables: EntryTables): Set<string> {
 }
 
 /** Returns the names of the services whose chains the change may affect. */
-function concerned(before: EntryTables, tables: EntryTables, { kind, name }: Change): Iterable<string> {
+function concerned(before: EntryTables, tables: EntryTables, { kind, name }: Change, datacenter: string): Iterable<string> {
   if (kind === 'exported-services') {
     // Only a name with routing entries can have an invalid chain, or one that leaves the partition.
     const added = exportedNames(tables).difference(exportedNames(before))
@@ -218,7 +221,10 @@ function concerned(before: EntryTables, tables: EntryTables, { kind, name }: Cha
   }
   if (kind === 'sameness-group') {
     const resolvers = tables.configEntries('service-resolver').value.filter(each => groupsNamedBy(each).includes(nameKey(name)))
-    return new Set(resolvers.flatMap(each => namesLeadingTo(tables, each.name).value))
+    // A group that lists this cluster makes the routes and splits to it local.
+    const routing = [...tables.configEntries('service-router').value, ...tables.configEntries('service-splitter').value]
+    const toOwnName = routing.filter(entry => targetsOf(entry).some(each => isSameName(each?.peer ?? '', datacenter)))
+    return new Set([...resolvers, ...toOwnName].flatMap(each => namesLeadingTo(tables, each.name).value))
   }
   if (kind === 'proxy-defaults') {
     if (isSameJson(routingDefaults(before).value, routingDefaults(tables).value)) return []

@@ -16,6 +16,7 @@ import type { Compare } from '../../store/store.ts'
 import { unchanged } from '../commit.ts'
 import { keys } from '../keys.ts'
 import type { Tables } from '../tables/tables.ts'
+import { storedEntriesOf } from './changed-tables.ts'
 
 /** `exports` and `intentions` have their sameness groups expanded. */
 export interface ChangeView extends ShareEntries {
@@ -76,6 +77,6 @@ export function changeView(tables: Tables, compare = new Map<string, Compare>(),
 
 /** Adds the stored routes to a view, for code that decides which calls pass. The routes add no condition to the commit. */
 export function withRoutes(view: ChangeView, tables: Tables, datacenter: string): ChangeView {
-  const { chain } = routedEntries((kind, name) => tables.configEntry(kind, name).value, { partition: view.partition, datacenter })
+  const { chain } = routedEntries((kind, name) => tables.configEntry(kind, name).value, storedEntriesOf(tables, datacenter))
   return { ...view, chain }
 }

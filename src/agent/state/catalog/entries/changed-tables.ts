@@ -6,6 +6,8 @@ import { configEntryName } from '../../../../mesh/validation/config-entry-check.
 import { entryKey, EntrySet } from '../../../../mesh/validation/entry-set.ts'
 import type { Tables } from '../tables/tables.ts'
 import type { Reading } from '../tables/topics.ts'
+import type { Membership } from '../../../../mesh/routing/own-name.ts'
+import { ReadSet } from '../tables/read-set.ts'
 
 export type EntryTables = Pick<
   Tables,
@@ -77,10 +79,21 @@ export function snapshotOf(tables: EntryTables): EntryTables {
 }
 
 export function entrySetOf(tables: EntryTables): EntrySet {
-  return new EntrySet(tables.configEntries().value, tables.partitionName, tables.revocations().value)
+  return new EntrySet(tables.configEntries().value, tables.partitionName, tables.revocations().value, membershipOf(tables).hasPeering)
 }
 
-export function storedEntriesOf(tables: EntryTables, datacenter: string): Entries {
+export function membershipOf(tables: Pick<Tables, 'configEntries' | 'peering'>, reads = new ReadSet()): Required<Membership> {
+  return {
+    groups: () => reads.read(tables.configEntries('sameness-group')),
+    hasPeering: name => reads.read(tables.peering(name)) !== undefined,
+  }
+}
+
+export function storedEntriesOf(
+  tables: Pick<Tables, 'partitionName' | 'configEntry' | 'configEntries' | 'peering'>,
+  datacenter: string,
+): Entries {
   const get: Entries['get'] = (kind, name) => tables.configEntry(kind, name).value
-  return { partition: tables.partitionName, datacenter, get, names: kind => tables.configEntries(kind).value.map(configEntryName) }
+  const names: Entries['names'] = kind => tables.configEntries(kind).value.map(configEntryName)
+  return { partition: tables.partitionName, datacenter, get, names, ...membershipOf(tables) }
 }

@@ -33,6 +33,8 @@ import { uintParam } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { type Asked, handlerDemands, permissions } from '../../needs.ts'
 import { asWritten } from '../../../../../mesh/sharing/group-expansion.ts'
+import { membershipOf } from '../../../../state/catalog/entries/changed-tables.ts'
+import { withoutOwnName } from '../../../../../mesh/routing/own-name.ts'
 
 /** The kind of entry. `empty`: a kind that Consul knows and isthmus does not store, so its lists are always empty. */
 function kindOf(text: string): { kind: ConfigEntryKind } | 'empty' | undefined {
@@ -58,7 +60,9 @@ export function decodeEntry(input: unknown, partition: string): ConfigEntry {
 
 /** Throws unless the token may write the entry. */
 export function authorizedWrite(call: Call, entry: ConfigEntry) {
-  call.caller.demandAll(writePermissions(entry, call.partition))
+  call.caller.demandAll(
+    writePermissions(withoutOwnName(entry, call.agent.config.datacenter, membershipOf(call.unfiltered)), call.partition),
+  )
   if (entry.kind === 'inline-certificate' && checkConfigEntry(entry) === undefined) checkKeyPair(entry)
   const normal = normaliseConfigEntry(entry, call.partition)
   const stored = asWritten(call.unfiltered.configEntry(entry.kind, configEntryName(normal)).value)

@@ -14,6 +14,7 @@ import { isShared } from '../../../../../wire/sharing/imports.ts'
 import { importRowsOf } from '../../../../mesh/sharing/import-rows.ts'
 import { viewerOf } from '../../../../operations/access/sharing-source.ts'
 import type { Call } from '../../route.ts'
+import { withoutOwnName } from '../../../../../mesh/routing/own-name.ts'
 
 type Reader = Pick<Call, 'agent' | 'caller' | 'unfiltered'>
 
@@ -22,10 +23,11 @@ const routingKinds = ['service-router', 'service-splitter', 'service-resolver'] 
 
 /** Returns the warnings that the written entries add. Names that an entry had before are not reported again. */
 export function nameNotes(call: Reader, written: readonly ConfigEntry[], before: EntrySet, after: EntrySet): string[] {
+  const local = (entry: ConfigEntry) => withoutOwnName(entry, call.agent.config.datacenter, after)
   const notes = written.flatMap(entry => {
     const stored = before.get(entry.kind, configEntryName(entry))
-    const known = new Set(stored && namesIn(stored, before.partition).map(each => JSON.stringify(each)))
-    return namesIn(entry, after.partition).filter(each => !known.has(JSON.stringify(each)))
+    const known = new Set(stored && namesIn(local(stored), before.partition).map(each => JSON.stringify(each)))
+    return namesIn(local(entry), after.partition).filter(each => !known.has(JSON.stringify(each)))
   })
   const texts = new Set<string>()
   for (const name of notes) {

@@ -30,6 +30,7 @@ import { runInSlices } from '../../../../../lib/time/slices.ts'
 import { previewWrite } from '../../../../../mesh/access/preview-write.ts'
 import { mayReadHistory, readableRevocations, viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { WhatIfRequest } from '../../../../../wire/api/config.ts'
+import { membershipOf } from '../../../../state/catalog/entries/changed-tables.ts'
 
 const limits = { entries: 16, cases: 5000, listed: 100 } as const
 
@@ -42,7 +43,8 @@ async function preview(call: Call) {
     throw badRequest(`Name 1 to ${limits.entries} config entries under Write and Delete`)
   const [write, remove] = [change.write.map(each => entryOf(each, unfiltered.partitionName)), change.delete.map(nameOf)]
   caller.demandAll([...write, ...remove].flatMap(each => writePermissions(each, unfiltered.partitionName)))
-  const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName, readableRevocations(call))
+  const { hasPeering } = membershipOf(unfiltered)
+  const before = new EntrySet(agent.tables.configEntries().value, unfiltered.partitionName, readableRevocations(call), hasPeering)
   const rests = remove.flatMap(each => afterDeletion(each.kind, unfiltered) ?? [])
   const { after, notes } = previewWrite(before.withRevocations(before.revocations.lifting(lifts)), {
     write: [...write.map(each => withHostSettings(each, unfiltered)), ...rests],
@@ -81,7 +83,9 @@ async function preview(call: Call) {
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
   // Pass no stored entry, because `restrictionWarnings` already compares the old and new restrictions and shows their values.
   const warnings = write
-    .flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1 }, warningSource({ agent, unfiltered, caller })))
+    .flatMap(entry =>
+      warningsForWrite({ entry, isInBatch: count > 1, groups: after.groups() }, warningSource({ agent, unfiltered, caller })),
+    )
     .map(plainText)
   return json({
     Changed: found.changed.slice(0, limits.listed).map(each => ({

@@ -35,19 +35,16 @@ async function writeAll(call: Call) {
     throw badRequest(`the request has ${entries.length} config entries; write at most ${writeAllLimits.entries} at a time`)
   if (prune && entries.length === 0) throw badRequest('Prune without an entry would delete all config entries; list those that must stay')
   const source = warningSource(call)
-  const writes = await mapInSlices(entries, input => {
+  const authorized = await mapInSlices(entries, input => {
     const named = partitionOfEntry(input)
     if (named !== undefined && named !== call.partition) throw twoPartitions(call.partition, named)
     const entry = decodeEntry(input, call.partition)
     const name = writeOf(normaliseConfigEntry(entry, call.partition))
     const write = forEntry(name, () => authorizedWrite(call, entry))
-    return {
-      ...write,
-      name,
-      cas: cas ? entry.modifyIndex : undefined,
-      warnings: warningsForWrite({ ...write, isInBatch: entries.length > 1 }, source),
-    }
+    return { ...write, name, cas: cas ? entry.modifyIndex : undefined }
   })
+  const batch = { isInBatch: entries.length > 1, groups: authorized.map(each => each.entry).filter(each => each.kind === 'sameness-group') }
+  const writes = await mapInSlices(authorized, write => ({ ...write, warnings: warningsForWrite({ ...write, ...batch }, source) }))
   const { deletions, kept } = prune ? await planPruning(call, writes) : { deletions: [], kept: [] }
   const { changes, steps, revoked } = await written(call.agent.configEntries.writeAll(writes, deletions, { isDryRun: dryRun }))
 

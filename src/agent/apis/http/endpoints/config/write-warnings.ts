@@ -19,6 +19,8 @@ import { hostSource, sourceAddressMeta } from '../../../../../mesh/catalog/sourc
 import { proxyKey } from '../../../../../wire/proxies/traffic-report.ts'
 import type { ProxyReports } from '../../../../mesh/traffic/proxy-reports.ts'
 import { lacksHostSource } from '../../../../../wire/snapshots/proxy-capabilities.ts'
+import { changedTables, membershipOf, writeOf } from '../../../../state/catalog/entries/changed-tables.ts'
+import { withoutOwnName } from '../../../../../mesh/routing/own-name.ts'
 
 interface Source {
   tables: Tables
@@ -40,6 +42,8 @@ interface Write {
    * skipped.
    */
   isInBatch?: boolean
+  /** The sameness groups that are written together with this entry. */
+  groups?: readonly ConfigEntry[]
   /** True if the writer lacks `mesh:write`, which limits the entry's exposed paths to the app's own port. */
   exposesOwnPortOnly?: boolean
 }
@@ -48,10 +52,11 @@ interface Write {
  * Returns all warnings for a write; call it before the write. For an entry that is already stored, it returns only the warnings that hold
  * as long as the entry exists.
  */
-export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly }: Write, source: Source): AdviceText[] {
+export function warningsForWrite({ entry, stored, isInBatch, groups = [], exposesOwnPortOnly }: Write, source: Source): AdviceText[] {
   const { tables, visible, datacenter } = source
   const partition = tables.partitionName
   const normal = normaliseConfigEntry(entry, partition)
+  const membership = membershipOf(changedTables(tables, groups.map(writeOf)))
   const kept = withHostSettings(normal, tables)
   return [
     ...ownNotes(entry, datacenter, partition),
@@ -61,7 +66,11 @@ export function warningsForWrite({ entry, stored, isInBatch, exposesOwnPortOnly 
     ...(isInBatch ? [] : relatedNotes(entry, source)),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
     ...hostSourceNotes(entry, source),
-    ...unknownPeerNotes(entry, () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name)), datacenter),
+    ...unknownPeerNotes(
+      withoutOwnName(entry, datacenter, membership),
+      () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name)),
+      datacenter,
+    ),
     ...protocolNotes(tables, { kind: entry.kind, name: configEntryName(entry) }, entry),
     ...(isInBatch && entry.kind !== 'sameness-group' ? [] : routingNotes(normal, source)),
   ]

@@ -138,7 +138,7 @@ await t.test('the drain of an alias waits for the service that answers it', asyn
   t.equal(code, 2, 'it is not idle')
   t.match(stdout, /alias +routed to api, which must become idle too/, 'the effects name the service')
   t.match(stdout, /web@east +api .*a drained name is routed to this service/, 'and so do the remaining calls')
-  await west.api('DELETE', '/v1/isthmus/drains', {})
+  await west.cli('drain', '--end', 'alias')
   await west.api('DELETE', '/v1/config/service-resolver/alias')
 })
 
@@ -179,7 +179,7 @@ await t.test('the drain survives a restart of all processes, and its end returns
   await Promise.all([...west.proxies.values()].map(each => each.stop()))
   const isMentioned = async () => {
     const { Problems } = (await east.api('GET', '/v1/isthmus/traffic')).json as { Problems: Record<string, string>[] }
-    return Problems.some(({ Severity, Text }) => Severity === 'critical' && /A drain covers .*the peer west/.test(Text!))
+    return Problems.some(({ Severity, Text }) => Severity === 'critical' && Text!.includes('west has drained api'))
   }
   await t.resolves(until("west's outage is reported", isMentioned), 'a critical problem of the peer mentions its drain')
   await west.restartAgent()

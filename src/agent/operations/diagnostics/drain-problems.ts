@@ -1,12 +1,12 @@
 /** Reports each drain, so that none is forgotten after its maintenance, and names it in the problems of a drained peer. */
 import { advised } from '../../../lib/text/advice.ts'
+import { listed } from '../../../lib/text/listed.ts'
 import { allowsImported, type Authorizer } from '../../../mesh/acl/authorizer.ts'
 import type { Problem } from '../../../mesh/diagnostics/traffic-summary.ts'
 import { drainSubject, endDrainCommand } from '../../../mesh/routing/drain.ts'
 import { lastResortOf } from '../../state/catalog/drains.ts'
 import { ReadSet } from '../../state/catalog/tables/read-set.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
-import { drainableServices } from '../drain/effects.ts'
 import type { Found } from './problems.ts'
 
 export function* drainProblems(tables: Tables, by: Authorizer): Generator<Found> {
@@ -32,11 +32,14 @@ export function mentionDrains(problems: readonly Problem[], tables: Tables, by: 
   })
 }
 
-/** A peer's own drain is known only from the services that it still sends. */
+/** A peer states its own drain with a service's addresses. While it sends none, the state of the last ones applies. */
 function drainNote(peer: string, tables: Tables): string {
   const own = tables.drain(peer).value
-  const stated = drainableServices(peer, tables).filter(name => lastResortOf(name, peer, tables, new ReadSet()) === 'drained')
-  if (!own && stated.length === 0) return ''
-  const services = own && !own.services ? undefined : [...new Set([...(own?.services ?? []), ...stated])]
-  return ` A drain covers ${drainSubject({ peer, services })}.`
+  if (own) return ` A drain covers ${drainSubject(own)}.`
+  const isDrained = (name: string) =>
+    tables.connectInstances(name, peer).value.length > 0
+      ? lastResortOf(name, peer, tables, new ReadSet()) === 'drained'
+      : tables.importedName(name, peer).value?.wasDrained
+  const services = tables.importedNames(peer).value.filter(isDrained).sort()
+  return services.length === 0 ? '' : ` By its last report, ${peer} has drained ${listed(services)}.`
 }

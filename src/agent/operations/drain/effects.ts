@@ -8,7 +8,7 @@ import { hasEnded } from '../../../mesh/peering/peering.ts'
 import type { ChainTarget, DiscoveryChain } from '../../../mesh/routing/discovery-chain.ts'
 import { isDrained, type DrainScope } from '../../../mesh/routing/drain.ts'
 import { consumersIn, isOwnTarget } from '../../../mesh/routing/exported.ts'
-import { compileRouting, legsOf } from '../../../mesh/routing/routing.ts'
+import { compileRouting, legsOf, type ResolverPlan } from '../../../mesh/routing/routing.ts'
 import type { DrainedService } from '../../../wire/peering/drains.ts'
 import { subsetsAt } from '../../mesh/snapshots/kept-subsets.ts'
 import { peerProtocol } from '../../mesh/snapshots/upstreams.ts'
@@ -50,15 +50,17 @@ export function effectsOf(scope: DrainScope, cluster: Cluster): DrainedService[]
     const { chain } = compiled
     const rowAt = (id: string) => (isAt(chain.targets[id]!, peer, chain) ? rows.get(nameKey(chain.targets[id]!.service)) : undefined)
     const isUp = (id: string) => isHealthy(chain.targets[id]!, chain, tables)
+    const subsetOf = ({ targets }: ResolverPlan) => chain.targets[targets[0] ?? '']?.serviceSubset
+    const takesCalls = (id: string, subset: string | undefined) =>
+      isUp(id) && !rowAt(id) && !isLastResort(chain.targets[id]!, chain, tables) && !lacks(subset, chain.targets[id]!, tables)
+    const reliefIn = (resolver: ResolverPlan) => resolver.targets.find(id => takesCalls(id, subsetOf(resolver)))
     for (const { split, resolver } of legsOf(compileRouting(chain, []))) {
-      const subset = chain.targets[resolver.targets[0] ?? '']?.serviceSubset
-      const takesCalls = (id: string) =>
-        isUp(id) && !rowAt(id) && !isLastResort(chain.targets[id]!, chain, tables) && !lacks(subset, chain.targets[id]!, tables)
-      const home = resolver.targets.find(id => (rowAt(id) ? isUp(id) : takesCalls(id))) ?? resolver.targets.find(isUp)
+      const subset = subsetOf(resolver)
+      const home = resolver.targets.find(id => (rowAt(id) ? isUp(id) : takesCalls(id, subset))) ?? resolver.targets.find(isUp)
       const row = home === undefined || split?.weight === 0 ? undefined : rowAt(home)
       if (row === undefined) continue
-      const failover = resolver.targets.find(takesCalls)
-      const others = failover ? [failover] : (split?.fallbacks ?? []).flatMap(each => each.resolver.targets.find(takesCalls) ?? [])
+      const failover = reliefIn(resolver)
+      const others = failover ? [failover] : (split?.fallbacks ?? []).flatMap(each => reliefIn(each.resolver) ?? [])
       row.MovesTo = [...new Set([...row.MovesTo, ...others.map(id => targetName(chain, id))])]
       if (others.length === 0) row.StaysFor = [...new Set([...row.StaysFor, subset ? `${called} (${subset})` : called])]
     }

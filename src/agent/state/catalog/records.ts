@@ -34,6 +34,8 @@ export interface VirtualIp {
   isListed?: true
   /** The protocol of the peer's service when its last virtual proxy was removed. Absent if that has never happened. */
   lastProtocol?: string
+  /** True if the peer had drained the service at that time. */
+  wasDrained?: true
 }
 
 /** A CA root without its key. */

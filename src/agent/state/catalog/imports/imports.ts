@@ -20,6 +20,7 @@ import { keys } from '../keys.ts'
 import type { ImportedService, VirtualIp } from '../records.ts'
 import type { Tables } from '../tables/tables.ts'
 import type { VirtualIps } from '../virtual-ips.ts'
+import { lastResortMeta } from '../../../../mesh/routing/drain.ts'
 
 /**
  * A batch stays well below the store's limits, because the set's record, a virtual address and the deletion of old generations must fit
@@ -182,9 +183,11 @@ export class Imports {
   #withoutProxies(peer: string, name: string): Op[] {
     const known = this.#tables.importedName(name, peer).value
     if (!known?.isListed) return this.#virtualIps.release(peer, name)
-    const meta = this.#tables.connectInstances(name, peer).value[0]?.service.connect.peerMeta
+    const last = this.#tables.connectInstances(name, peer).value[0]?.service
+    const meta = last?.connect.peerMeta
     if (!meta) return []
     const down: VirtualIp = { address: known.address, isListed: true, lastProtocol: Grant.shape.protocol.parse(meta.protocol) }
+    if (last.meta?.[lastResortMeta] === 'drained') down.wasDrained = true
     return [putRecord(keys.virtualIp(peer, name), down)]
   }
 

@@ -4,6 +4,7 @@ import { UserError } from '../lib/user-error.ts'
 import { EntrySet, readEntry } from '../mesh/validation/entry-set.ts'
 import { parseConfigEntry, type ConfigEntry } from '../mesh/config/config-entry.ts'
 import type { OutcomeContext } from '../mesh/explain/outcome.ts'
+import type { InstancesOf, RouteEnd } from '../mesh/explain/empty-targets.ts'
 import { edgeEntryKinds, type WhatIfContext } from '../mesh/explain/what-if.ts'
 import type { AgentClient } from '../api-client/client.ts'
 import { apiPath } from '../api-client/api-path.ts'
@@ -92,6 +93,27 @@ export async function registeredServices(client: AgentClient): Promise<WhatIfCon
   const names = (isInMesh: boolean) =>
     own.filter(each => (each.ConnectedWithProxy || each.ConnectNative) === isInMesh).map(each => each.Name)
   return { inMesh: names(true), outside: names(false) }
+}
+
+/** Reads the mesh instances of all targets of `ends`. A target is unknown if the agent refuses the query or filters its result. */
+export async function readInstances(client: AgentClient, ends: readonly RouteEnd[]): Promise<InstancesOf> {
+  const found = new Map<string, ReturnType<InstancesOf>>()
+  const targets = new Map(ends.flatMap(each => [each.targets, ...each.fallbacks].flat()).map(each => [each.id, each]))
+  for (const { id, service, peer, subset } of targets.values()) {
+    // A terminating gateway applies the filter itself.
+    const query = { peer, filter: subset.filter ? `(${subset.filter}) or Service.Kind == "terminating-gateway"` : undefined }
+    const answer = await doing(
+      'reading the instances',
+      client.call('GET', apiPath('/v1/health/connect/*', service), { query }, [400, 403, 500]),
+    )
+    const isKnown = answer.status === 200 && answer.headers['x-consul-results-filtered-by-acls'] !== 'true'
+    if (isKnown)
+      found.set(
+        id,
+        client.parse(answer.body).map(each => each.Service.Meta),
+      )
+  }
+  return target => found.get(target.id)
 }
 
 /** Parses an entry. `where` names its source in error messages. */

@@ -103,18 +103,18 @@ export class Outcomes {
     if ('problem' in chainRouting) return unreachable(chainRouting.problem)
     const taken = route(chainRouting.routing, request)
     if (taken === undefined) return unreachable('no route matches the request')
-    const splits: (SplitPlan | undefined)[] = taken.next.kind === 'split' ? [...taken.next.splits] : [undefined]
-    const targets = splits.map(split => {
+    const { chain } = chainRouting
+    const outcomeAt = (split: SplitPlan | undefined) => {
       const resolver = split?.resolver ?? (taken.next as ResolverPlan)
       const [first = ''] = resolver.targets
-      const id = resolver.targets.find(each => !this.#isCutOff(each, chainRouting.chain, call)) ?? first
-      const { chain } = chainRouting
+      const id = resolver.targets.find(each => !this.#isCutOff(each, chain, call)) ?? first
       const later = resolver.targets.slice(resolver.targets.indexOf(id) + 1).filter(each => chain.targets[each])
       const outcome = this.#target(id, chain, { ...call, request: forwarded(request, taken, split) }, request)
-      if (split && splits.length > 1) outcome.percent = split.weight / 100
       if (later.length > 0) outcome.failover = later.map(each => this.#failoverText(each, chain, call))
       return outcome
-    })
+    }
+    const takesCalls = ({ resolver }: SplitPlan) => resolver.targets.some(each => !this.#isCutOff(each, chain, call))
+    const targets = taken.next.kind === 'split' ? splitOutcomes(taken.next.splits, outcomeAt, takesCalls) : [outcomeAt(undefined)]
     return settled(taken.entry, targets)
   }
 
@@ -203,6 +203,23 @@ export class Outcomes {
       text: `${name.partition ? `the partition ${name.partition}` : name.peer} decides by its own intentions, which are not known here`,
     }
   }
+}
+
+/** As in a proxy, an unreachable split gives its weight to those of its fallbacks that are reachable and for which `takesCalls` holds. */
+function splitOutcomes(
+  splits: readonly SplitPlan[],
+  outcomeAt: (split: SplitPlan) => TargetOutcome,
+  takesCalls: (split: SplitPlan) => boolean,
+): TargetOutcome[] {
+  const legs = new Map(splits.map(split => [split, { outcome: outcomeAt(split), weight: split.weight }]))
+  const isReachable = (split: SplitPlan) => legs.has(split) && legs.get(split)!.outcome.verdict !== 'unreachable'
+  for (const split of splits.filter(each => !isReachable(each))) {
+    const heirs = split.fallbacks?.filter(each => isReachable(each) && takesCalls(each)) ?? []
+    const total = heirs.reduce((sum, { weight }) => sum + weight, 0)
+    for (const heir of heirs) legs.get(heir)!.weight += (split.weight * heir.weight) / total
+    if (heirs.length > 0) legs.delete(split)
+  }
+  return Array.from(legs.values(), ({ outcome, weight }) => (legs.size > 1 ? { ...outcome, percent: Math.round(weight) / 100 } : outcome))
 }
 
 /** Returns the name of a target in a peer or another partition, or undefined for a target in the chain's own partition. */

@@ -11,7 +11,7 @@ import { importCalls } from '../../../mesh/explain/import-cases.ts'
 import { affectedNames, gapsOf, requestText, whatIf, type ChangedCase, type WhatIf } from '../../../mesh/explain/what-if.ts'
 import { routingText, type Outcome } from '../../../mesh/explain/outcome.ts'
 import { shown } from '../../../mesh/names/service-name.ts'
-import { agentEntries, entryOf, gatewayEntries, registeredServices } from '../../agent-entries.ts'
+import { agentEntries, entryOf, gatewayEntries, readInstances, registeredServices } from '../../agent-entries.ts'
 import { agentCommand, checkFormat, say, withFormat } from '../../command.ts'
 import type { CliContext } from '../../context.ts'
 import { field } from '../../../lib/text/field.ts'
@@ -20,6 +20,7 @@ import { runInSlices } from '../../../lib/time/slices.ts'
 import { partitionOfEntry } from '../../../mesh/config/entry-partition.ts'
 import { type FileEntry, readEntries, refuseDuplicates } from '../catalog/config/documents.ts'
 import { previewWrite } from '../../../mesh/access/preview-write.ts'
+import { changedEnds, emptyTargetNotes } from '../../../mesh/explain/empty-targets.ts'
 
 const maxPrinted = 100
 const maxListedPairs = 10_000
@@ -42,10 +43,13 @@ export function registerWhatif(program: Command, context: CliContext): void {
     const { after, notes } = previewWrite(entries, { write, remove, datacenter: cluster.datacenter })
     const needsMesh = [entries, after].some(set => set.all('terminating-gateway').length + set.all('ingress-gateway').length > 0)
     const registered = needsMesh ? await registeredServices(client) : undefined
-    const found = await runInSlices(whatIf(entries, after, services, { ...cluster, registered }, scopeOf(entries, after, services)))
+    const scope = scopeOf(entries, after, services)
+    const found = await runInSlices(whatIf(entries, after, services, { ...cluster, registered }, scope))
     if (client.wasFiltered) found.gaps.push('incomplete: services and config entries that this token may not read were left out')
     if (lacksRevocations) notes.push('revocations were ignored, because this token lacks mesh:read or peering:read')
-    const warnings = [...notes, ...restrictionWarnings(entries, after)]
+    const ends = await runInSlices(changedEnds([entries, after], scope.names, cluster.datacenter))
+    const empty = emptyTargetNotes(ends, await readInstances(client, ends))
+    const warnings = [...notes, ...restrictionWarnings(entries, after), ...empty]
     const isInconclusive = found.changed.length === 0 && gapsOf(found).length > 0
     if (format === 'json') {
       if (!isInconclusive) say(context, JSON.stringify(found.changed.map(changeView)))

@@ -23,7 +23,7 @@ import { readRegistrations } from '../../ui/registrations.ts'
 import { afterDeletion, hostSettingsNote, withHostSettings } from '../../../../state/catalog/entries/host-settings.ts'
 import { observedServices } from '../../../../state/catalog/observed-services.ts'
 import { protocolNotes } from './protocol-notes.ts'
-import { warningsForWrite, warningSource } from './write-warnings.ts'
+import { previewedTargetNotes, warningsForWrite, warningSource } from './write-warnings.ts'
 import { nameNotes } from './whatif-names.ts'
 import { RemoteCalls } from './whatif-remote.ts'
 import { runInSlices } from '../../../../../lib/time/slices.ts'
@@ -81,12 +81,10 @@ async function preview(call: Call) {
   )
   const found = await runInSlices(steps)
   const hidden = caller.isToldOfHidden ? ['incomplete: services and config entries that this token may not read were left out'] : []
+  const source = warningSource({ agent, unfiltered, caller })
   // Pass no stored entry, because `restrictionWarnings` already compares the old and new restrictions and shows their values.
-  const warnings = write
-    .flatMap(entry =>
-      warningsForWrite({ entry, isInBatch: count > 1, groups: after.groups() }, warningSource({ agent, unfiltered, caller })),
-    )
-    .map(plainText)
+  const warnings = write.flatMap(entry => warningsForWrite({ entry, isInBatch: count > 1, groups: after.groups() }, source)).map(plainText)
+  const empty = await previewedTargetNotes([before, after], changed, source)
   return json({
     Changed: found.changed.slice(0, limits.listed).map(each => ({
       Source: shown(each.call.source),
@@ -106,6 +104,7 @@ async function preview(call: Call) {
       ...gapsOf(found),
       ...hidden,
       ...warnings,
+      ...empty.filter(each => !warnings.includes(each)),
       ...rests.map(() => hostSettingsNote),
       ...remove.flatMap(each => protocolNotes(unfiltered, each)),
       ...remote.failoverNotes(scope.calls),

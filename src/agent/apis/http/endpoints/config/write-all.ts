@@ -6,7 +6,7 @@ import { mayReadEntry } from '../../../../../mesh/acl/entry-permissions.ts'
 import type { ConfigEntry } from '../../../../../mesh/config/config-entry.ts'
 import { partitionOfEntry } from '../../../../../mesh/config/entry-partition.ts'
 import { normaliseConfigEntry } from '../../../../../mesh/validation/config-entry-check.ts'
-import { entryKey } from '../../../../../mesh/validation/entry-set.ts'
+import { entryKey, EntrySet } from '../../../../../mesh/validation/entry-set.ts'
 import { type EntryResult, writeAllLimits, WriteAllRequest, type WriteAllResult } from '../../../../../wire/api/config.ts'
 import { changeLines } from '../../../../../wire/views/audit.ts'
 import { encodeConfigEntry } from '../../../../../wire/views/config-entry-json.ts'
@@ -16,7 +16,7 @@ import { mayPruneAll, planPruning } from '../../../../operations/access/prune.ts
 import { reportAccess } from '../../../../operations/access/report.ts'
 import { viewerOf } from '../../../../operations/access/sharing-source.ts'
 import { redacted } from '../../../../state/audit/redact.ts'
-import { writeOf } from '../../../../state/catalog/entries/changed-tables.ts'
+import { writeOf, membershipOf } from '../../../../state/catalog/entries/changed-tables.ts'
 import { forEntry } from '../../../../state/catalog/entries/entry-checks.ts'
 import type { StoredChange } from '../../../../state/catalog/entries/write-steps.ts'
 import { blockedWith } from '../../cluster-step.ts'
@@ -27,7 +27,8 @@ import { json } from '../../reply.ts'
 import { decodeBody } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { authorizedWrite, decodeEntry } from './config-entries.ts'
-import { warningsAfterBatch, warningsForWrite, warningSource } from './write-warnings.ts'
+import { previewedTargetNotes, warningsAfterBatch, warningsForWrite, warningSource } from './write-warnings.ts'
+import { concernsChains } from '../../../../state/catalog/entries/chains.ts'
 
 async function writeAll(call: Call) {
   const { entries, dryRun, prune, cas } = decodeBody(call.body, WriteAllRequest, { prefix: 'Request decoding failed' })
@@ -60,6 +61,10 @@ async function writeAll(call: Call) {
     advice.push(...all)
     return { ...resultOf(change ?? { ...name, before: undefined, entry: undefined }), Warnings: [...new Set(all.map(plainText))] }
   })
+  if (dryRun) {
+    const named = new Set(results.flatMap(each => each.Warnings))
+    warnings.push(...(await targetNotes(call, changes)).filter(each => !named.has(each)))
+  }
   const others = [...changed.values()].filter(({ kind, name }) => mayReadEntry(viewerOf(call), kind, name))
   return json({
     Partition: call.partition,
@@ -70,6 +75,19 @@ async function writeAll(call: Call) {
     Access: await (dryRun ? previewAccess(call, changes, call.unfiltered.revocations().value.adding(revoked)) : reportAccess(call)),
     Commands: commandsIn(...advice),
   } satisfies WriteAllResult)
+}
+
+/** The notes are based on the entries that the caller may read. */
+async function targetNotes(call: Call, changes: readonly StoredChange[]): Promise<string[]> {
+  const routing = [...netChanges(changes).values()].filter(each => concernsChains(each.kind))
+  if (routing.length === 0) return []
+  const { hasPeering } = membershipOf(call.unfiltered)
+  const before = new EntrySet(call.agent.tables.configEntries().value, call.partition, undefined, hasPeering)
+  const after = before.changed(
+    routing.flatMap(each => each.entry ?? []),
+    routing.filter(each => !each.entry),
+  )
+  return previewedTargetNotes([before, after], routing, warningSource(call))
 }
 
 /** Adds to the error of a change that has failed between its steps that a part of it is stored. */

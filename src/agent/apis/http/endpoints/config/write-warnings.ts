@@ -11,7 +11,8 @@ import { beginsChain, compileWithChange } from '../../../../state/catalog/entrie
 import { edgeNotes } from '../../../../state/catalog/entries/edge-sources.ts'
 import { hostSettingsNote, withHostSettings } from '../../../../state/catalog/entries/host-settings.ts'
 import type { Tables } from '../../../../state/catalog/tables/tables.ts'
-import { emptySubsetNotes } from '../../../../mesh/snapshots/empty-subsets.ts'
+import type { EntryName, EntrySet } from '../../../../../mesh/validation/entry-set.ts'
+import type { ServiceName } from '../../../../../mesh/explain/why-report.ts'
 import type { Call } from '../../route.ts'
 import { groupNotes } from './group-notes.ts'
 import { protocolNotes } from './protocol-notes.ts'
@@ -21,6 +22,11 @@ import type { ProxyReports } from '../../../../mesh/traffic/proxy-reports.ts'
 import { lacksHostSource } from '../../../../../wire/snapshots/proxy-capabilities.ts'
 import { changedTables, membershipOf, writeOf } from '../../../../state/catalog/entries/changed-tables.ts'
 import { withoutOwnName } from '../../../../../mesh/routing/own-name.ts'
+import { changedEnds, emptyTargetNotes, routeEnds, type InstancesOf } from '../../../../../mesh/explain/empty-targets.ts'
+import { affectedNames } from '../../../../../mesh/explain/what-if.ts'
+import { runInSlices } from '../../../../../lib/time/slices.ts'
+import { subsetEndpoints } from '../../../../state/catalog/endpoints.ts'
+import { mayRead } from '../../../../mesh/traffic/traffic-rows.ts'
 
 interface Source {
   tables: Tables
@@ -31,6 +37,7 @@ interface Source {
   reports?: Pick<ProxyReports, 'streamsOf' | 'hasEnvoys'>
   /** True if the reader lacks `peering:read`, and so must not learn which peers exist. */
   hidesPeers?: boolean
+  mayReadInstances?: (of: ServiceName) => boolean
 }
 
 interface Write {
@@ -101,6 +108,7 @@ export function warningSource({ agent, unfiltered, caller }: Pick<Call, 'agent' 
     datacenter: agent.config.datacenter,
     trustDomain: agent.ca.trustDomain,
     reports: agent.traffic.reports,
+    mayReadInstances: name => mayRead(caller.authorizer, name),
     hidesPeers: !caller.authorizer.allows('peering', 'read'),
   }
 }
@@ -149,8 +157,32 @@ function routingNotes(entry: ConfigEntry, source: Source): AdviceText[] {
   return [...subsetNotes(entry, source), ...groupNotes(entry, source)]
 }
 
-function subsetNotes(entry: ConfigEntry, { tables, visible, datacenter, trustDomain }: Source): string[] {
+/** A write warns only of the subsets of running services, because entries may be written before their services are deployed. */
+function subsetNotes(entry: ConfigEntry, source: Source): string[] {
   if (!beginsChain(entry.kind)) return []
+  const { tables, visible, datacenter, trustDomain } = source
   const name = configEntryName(entry)
-  return emptySubsetNotes(compileWithChange(tables, { service: name, datacenter, trustDomain }, { kind: entry.kind, name, entry }), visible)
+  const compiled = compileWithChange(tables, { service: name, datacenter, trustDomain }, { kind: entry.kind, name, entry })
+  const ends = (compiled.ok ? routeEnds(compiled.chain) : []).filter(
+    ({ targets: [first] }) => first?.subset.filter && visible.connectInstances(first.service).value.length > 0,
+  )
+  return emptyTargetNotes(ends, instancesIn(source))
+}
+
+/** Returns the warnings of a preview about all targets without an instance that the change sends calls to. */
+export async function previewedTargetNotes(
+  versions: readonly [before: EntrySet, after: EntrySet],
+  changed: readonly EntryName[],
+  source: Source,
+): Promise<string[]> {
+  const ends = await runInSlices(changedEnds(versions, affectedNames(...versions, changed), source.datacenter))
+  return emptyTargetNotes(ends, instancesIn(source))
+}
+
+function instancesIn({ tables, mayReadInstances = () => true }: Source): InstancesOf {
+  return ({ service, peer = '', subset }) => {
+    if (!mayReadInstances({ service, peer })) return undefined
+    const all = tables.connectInstances(service, peer.toLowerCase()).value
+    return subset.filter && subsetEndpoints(all, subset).endpoints.length === 0 ? [] : all.map(each => each.service.meta)
+  }
 }

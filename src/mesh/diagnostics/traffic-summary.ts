@@ -107,6 +107,8 @@ export const ServiceTraffic = z.object({
   /** The busiest callers of each peer and partition; absent if there are none. */
   callers: z.array(CallerTraffic).optional(),
   history: History.optional(),
+  /** The requests of partners by the subset to which a mesh gateway has routed them; absent if there are none. */
+  partnerSubsets: z.array(z.object({ subset: z.string(), ...Rates.shape })).optional(),
   /** The upstreams that had traffic. */
   upstreams: z.array(UpstreamTraffic),
 })

@@ -219,6 +219,20 @@ export class ProxyMetrics {
       'Requests by the subset and cluster that they went to. The peer is empty for this cluster.',
       ['upstream', 'peer', 'target', 'subset', 'class'],
     )
+    registerDurations(
+      registry,
+      {
+        name: 'isthmus_proxy_subset_request_duration_seconds',
+        help: 'Duration of requests by the subset and cluster that they went to.',
+        labelNames: ['upstream', 'peer', 'target', 'subset'],
+      },
+      () =>
+        Array.from(this.#subsets.values(), ({ upstream, target, subset, buckets, seconds }) => ({
+          labels: { upstream, peer: target.peer, target: target.service, subset },
+          buckets,
+          seconds,
+        })),
+    )
     this.#counter('isthmus_proxy_dropped_records_total', 'Lines of the access log and spans that were dropped.', ['kind'])
     this.#counter('isthmus_proxy_decisions_total', 'Intention decisions about requests and TCP connections.', ['decision'])
     this.#counter('isthmus_proxy_connections_total', 'Connections accepted.', ['door'])
@@ -487,7 +501,7 @@ export class ProxyMetrics {
   }
 }
 
-/** Returns tallies whose durations are only for traffic reports. */
+/** Returns tallies whose durations are not in isthmus_proxy_request_duration_seconds. */
 function reportedTallies(of: (cls: StatusClass) => Tally): RequestTallies {
   return {
     byClass: [of('none'), of('1xx'), of('2xx'), of('3xx'), of('4xx'), of('5xx')],

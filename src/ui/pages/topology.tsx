@@ -9,6 +9,7 @@ import { useView } from '../live/views.ts'
 import { Graph, type Edge } from '../parts/graph.tsx'
 import { Card, Facts, Show } from '../parts/page.tsx'
 import { Name, ServiceLink, Status, toneOf } from '../parts/status.tsx'
+import { Table } from '../parts/table.tsx'
 import { Avoided, BadRate, callRate, callsOf, errorsOf, nameOf, Problems, RatesLine, type ServiceTraffic } from '../parts/traffic.tsx'
 import { href } from '../route.ts'
 import { duration, gatewayLabel, isSame, isSameService, nameText, rate } from '../text.ts'
@@ -120,6 +121,7 @@ function Picture({ self, isEdge, callers, upstreams, omitted, exits }: TopologyV
         />
       </Card>
       {own && own.Proxies > 0 && <Figures {...own} />}
+      {own?.PartnerSubsets && <PartnerSubsets rows={own.PartnerSubsets} />}
     </>
   )
 }
@@ -204,6 +206,26 @@ function FlowLines({ called, target, rates, subsets = [], isElsewhere }: Flow & 
         </span>
       ))}
     </>
+  )
+}
+
+function PartnerSubsets({ rows }: { rows: NonNullable<ServiceTraffic['PartnerSubsets']> }) {
+  return (
+    <Card title="Partners' calls by subset" about="Measured at the mesh gateways that route them">
+      <Table
+        name="subsets"
+        rows={rows}
+        id={row => row.Subset}
+        empty={null}
+        columns={[
+          { title: 'Subset', cell: row => row.Subset },
+          { title: 'Calls', class: 'number', cell: callRate },
+          { title: 'Errors', class: 'number', cell: row => <BadRate of={row.Errors} /> },
+          { title: 'p50', class: 'number', cell: row => duration(row.P50Ms) },
+          { title: 'p99', class: 'number', cell: row => duration(row.P99Ms) },
+        ]}
+      />
+    </Card>
   )
 }
 

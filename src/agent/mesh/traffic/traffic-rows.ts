@@ -110,6 +110,7 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
   }
   const toPeers = new Map<string, RateSum>()
   const services = [...groups.values()].map(group => serviceRows(group, scene, by, toPeers))
+  addPartnerSubsets(services)
   const peers = by.allows('peering', 'read') ? peerings.map(each => peerRow(each, toPeers.get(each.name), scene)) : []
   const fromPeers = new Map<string, ReportedUsage[]>()
   for (const each of services.flatMap(({ usage }) => usage)) entryOf(fromPeers, each.counts.peer, () => []).push(each)
@@ -118,6 +119,18 @@ export function trafficRows(scene: TrafficScene, by: Authorizer): TrafficRows {
     .filter(({ service }) => allowsImported(by, 'service') && by.allows('intention', 'read', service))
     .flatMap(({ reports }) => reports.flatMap(({ history = [] }) => history.filter(each => each.peer !== '')))
   return { services, peers: peers.map(row => ({ ...row, ...historySum(histories.filter(each => each.peer === row.peer)) })) }
+}
+
+/** A service's sidecars do not know their subsets, so these figures come from the mesh gateways that route the calls of partners. */
+function addPartnerSubsets(services: readonly ServiceRows[]): void {
+  const routed = new TargetSum()
+  for (const report of services.flatMap(({ traffic, reports = [] }) => (traffic.kind === 'mesh-gateway' ? reports : [])))
+    for (const each of report.upstreams) if (each.subsets) routed.add(each, report)
+  const byService = Map.groupBy(routed.subsets.values(), each => nameKey(shown(each.target)))
+  for (const { traffic } of services) {
+    const subsets = byService.get(nameKey(traffic.service))?.map(({ subset, sum }) => Object.assign({ subset }, sum.rates))
+    if (subsets) traffic.partnerSubsets = subsets.sort((a, b) => a.subset.localeCompare(b.subset))
+  }
 }
 
 function proxyRow(

@@ -91,6 +91,7 @@ function serviceLines({ services, omitted, complete }: TrafficSummary, { sort, w
       ...cells(each, rate(each.denied)).map(cell => (each.proxiesReporting === 0 ? '-' : cell)),
       certificate(each.certificateSeconds),
     ],
+    ...(each.partnerSubsets ?? []).map(by => [`    ${by.subset} for partners`, '', ...cells(by, '')]),
     ...sorted(each.upstreams, sort === 'problems' ? 'name' : sort).flatMap(to => [
       [` -> ${shown(to)}`, '', ...cells(to, '')],
       ...(to.servedBy ?? []).map(by => [`    at ${shown(by)}`, '', ...cells(by, '')]),

@@ -166,6 +166,13 @@ await t.test('load, metrics, top and the UI count calls and errors by subset and
     return /"Subsets":\[\{"Service":"api",[^}]*"Subset":"v1"[^}]*\},\{[^}]*"Subset":"v2"/.test(view.text)
   }
   await t.resolves(until('the view has the subsets', isInView), 'the web UI gets them')
+  const isShownInWest = async () => {
+    await answers(east, 200)
+    return /v2 for partners +[\d.]+/.test(await run(west, 'top', '--once', 'api'))
+  }
+  await t.resolves(until('west shows the subset', isShownInWest), 'the cluster that runs the canary sees the calls of partners')
+  const durations = /isthmus_proxy_subset_request_duration_seconds_count\{upstream="api",peer="",target="api",subset="v2"/
+  t.match((await call(west.adminPort('gateway'), '/metrics')).text, durations, 'and its gateway has their durations')
 })
 
 await t.test("the exporter's router still runs, and the leg of its split edits the headers", async t => {
@@ -192,22 +199,53 @@ await t.test('HTTP/2 calls keep their subset, too', async t => {
   await t.resolves(until('v2 answers every call', isServed))
 })
 
-await t.test('a member without the subset serves its calls as the last resort', async t => {
-  await write(north, splitter(0))
+await t.test('the stable version serves the calls of a canary that no member offers', async t => {
   await write(west, splitter(0))
-  await t.resolves(untilOnly(east, 'v1@north'), 'west gives v2 no weight')
+  await write(east, splitter(30))
+  await t.resolves(untilOnly(east, 'v1@east'), "in the caller's cluster")
+  await write(east, splitter(100))
+  await t.resolves(untilOnly(east, 'v1@north'), 'without a stable split there, at the gateway of a member')
   await write(west, splitter(5))
   await t.resolves(untilOnly(east, 'v2@west'), 'west gives it a weight again')
 })
 
-await t.test('a drained member keeps a version that only it runs, until that version stops', async t => {
-  t.match(await run(west, 'drain', '--dry-run'), /stays: this cluster's calls to api \(v2\)/, 'the dry run names the version')
+await t.test('a drained member gives its canary to the stable version of another', async t => {
+  t.notMatch(await run(west, 'drain', '--dry-run'), /stays: this cluster's calls to api/, 'the dry run knows that')
+  await write(west, splitter(100))
+  t.match(await run(west, 'drain', '--dry-run'), /stays: this cluster's calls to api \(v2\)/, 'without a stable split, the version stays')
   await north.api('PUT', '/v1/isthmus/drains', {})
   await write(west, splitter(0))
   await t.resolves(untilOnly(east, 'v1@west'), 'of the members without it, the drained one comes last')
   await run(north, 'drain', '--end')
   await write(west, splitter(5))
   await untilOnly(east, 'v2@west')
+})
+
+await t.test('previews agree with the calls', async t => {
+  const path = join(temporaryDirectory('preview'), 'entry.json')
+  const previews = async (cluster: ClusterProcess, entry: object) => {
+    writeFileSync(path, JSON.stringify(entry))
+    const results = await Promise.all([cluster.cli('whatif', path), cluster.cli('config', 'write', '--dry-run', path)])
+    t.match(results, [{ code: 0 }, { code: 0 }], 'both exit with 0')
+    return results.map(({ stdout, stderr }) => stdout + stderr)
+  }
+  const { Failover: _, ...local } = resolver
+  const warning = /api \(v2\), which has no instance/
+  t.match(await previews(east, local), [warning, warning], 'both warn of a subset that loses its failover')
+  await write(east, local)
+  await t.resolves(untilOnly(east, '503'), 'and its calls fail')
+  t.notMatch((await previews(east, resolver)).join(), /no instance/, 'neither warns if a member runs the subset')
+  await write(east, resolver)
+
+  const between = { ...splitter(0), Splits: ['north', 'east'].map(Peer => ({ Weight: 50, Peer })) }
+  const said = (await previews(north, between)).join()
+  t.match(said, /web@east -> api .*\n.*\n +\+ allow/, "a split to a peer leaves a partner's calls allowed")
+  t.notMatch(said, /unreachable|@north|no peering/, "and the cluster's own name is no peer")
+  await write(north, between)
+  await write(east, between)
+  await t.resolves(untilOnly(east, 'v1@east', 'v1@north'), 'the same splitter serves all calls in both members')
+  await write(north, splitter(30))
+  await write(east, splitter(100))
 })
 
 await t.test('entries that all members share cause no warning and no partner of their own', async t => {

@@ -132,7 +132,7 @@ t.test('a preview tells of calls whose mesh gateway mode needs a gateway that is
   const local = await preview(mode('local'))
   t.same(
     calls(local),
-    ['web team-a/default/api unknown unreachable', 'web quotes depends depends', 'web tax deny deny'],
+    ['web team-a/default/api unknown unreachable', 'web quotes depends allow', 'web tax deny deny'],
     'the preview lists both affected calls, and the one that loses its failover',
   )
   t.same(local.Breaks, true, 'the preview warns that calls would fail')

@@ -250,6 +250,14 @@ await t.test('previews agree with the calls', async t => {
 
 await t.test('entries that all members share cause no warning and no partner of their own', async t => {
   t.notMatch(await run(west, 'status'), /fail over to another cluster|no peering/)
+  for (const path of [
+    '/v1/isthmus/shares',
+    ...['mesh', 'topology?name=api'].map(each => `${viewsPath}?view=:${encodeURIComponent(each)}`),
+  ]) {
+    const { text } = await west.api('GET', path)
+    t.match(text, /"(peer|name)": ?"east"/i, `${path} has the other members`)
+    t.notMatch(text, /"(peer|name)": ?"west"/i, 'but not this one')
+  }
 })
 
 await t.test("only a member of the exporter's group can choose a subset, and only in its handshake", async t => {

@@ -26,6 +26,9 @@ import { changedEnds, emptyTargetNotes, routeEnds, type InstancesOf } from '../.
 import { affectedNames } from '../../../../../mesh/explain/what-if.ts'
 import { runInSlices } from '../../../../../lib/time/slices.ts'
 import { subsetEndpoints } from '../../../../state/catalog/endpoints.ts'
+import { listed } from '../../../../../lib/text/listed.ts'
+import type { CheckServiceNode } from '../../../../../mesh/catalog/service.ts'
+import { ignoresVirtualPorts } from '../../../../mesh/traffic/ignored-ports.ts'
 import { mayRead } from '../../../../mesh/traffic/traffic-rows.ts'
 
 interface Source {
@@ -73,6 +76,7 @@ export function warningsForWrite({ entry, stored, isInBatch, groups = [], expose
     ...(isInBatch ? [] : relatedNotes(entry, source)),
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
     ...hostSourceNotes(entry, source),
+    ...ignoredPortNotes(entry, source),
     ...unknownPeerNotes(
       withoutOwnName(entry, datacenter, membership),
       () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name)),
@@ -135,6 +139,15 @@ function hostSourceNotes(entry: ConfigEntry, { visible, reports }: Source): stri
   return sidecars.some(({ node, service }) => reports?.streamsOf(proxyKey(node.node, service.id)).some(lacksHostSource))
     ? [`a sidecar of ${entry.name} cannot apply the source address "host", and so refuses all callers; for the remedy, run: isthmus check`]
     : []
+}
+
+function ignoredPortNotes(entry: ConfigEntry, { tables, visible, reports }: Source): string[] {
+  if (entry.kind !== 'service-defaults' || !entry.virtualPorts?.length) return []
+  const ignores = ({ node, service }: CheckServiceNode) =>
+    reports?.streamsOf(proxyKey(node.node, service.id)).some(each => ignoresVirtualPorts(service, each, tables))
+  const callers = [...tables.services().value.keys()].filter(name => visible.connectInstances(name).value.some(ignores))
+  if (callers.length === 0) return []
+  return [`an Envoy or a sidecar of 0.6.0 ignores VirtualPorts, so for ${listed(callers)}, every port of the name leads to ${entry.name}`]
 }
 
 function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['visible']): string[] {

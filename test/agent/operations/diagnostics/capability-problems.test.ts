@@ -45,3 +45,12 @@ t.test('an Envoy is named for a free metrics port, until it has a stated one', a
   await world.meshService('api', { config: { envoy_prometheus_bind_addr: ':9102' } })
   t.notMatch(problems(envoy), 'cannot take a free port', 'after the advised step')
 })
+
+t.test('a caller that ignores VirtualPorts is named', async t => {
+  await world.entry({ kind: 'service-defaults', name: 'git', virtualPorts: [{ port: 22, service: 'ssh' }] })
+  t.notMatch(problems(ownCapabilities), 'VirtualPorts', 'a built-in proxy applies them')
+  t.match(problems([]), 'ignores VirtualPorts', 'an older one does not')
+  t.notMatch(problems(envoy), 'VirtualPorts', 'the app of an Envoy cannot dial the name')
+  await world.entry({ kind: 'service-defaults', name: 'api', mode: 'transparent' })
+  t.match(problems(envoy), 'ignores VirtualPorts', 'unless the Envoy is transparent')
+})

@@ -28,6 +28,9 @@ for (const { put, protocol, given, get, expect } of pairs) {
     if (protocol !== undefined) {
       await ask(agent.url, 'PUT', '/v1/config', {}, JSON.stringify({ Kind: 'proxy-defaults', Name: 'global', Config: { protocol } }))
     }
+    // Unlike Consul, isthmus accepts a provider without audiences only on request.
+    if (given['Kind'] === 'jwt-provider' && !given['Audiences'])
+      for (const each of [given, expect as typeof given]) each['Meta'] = { ...(each['Meta'] as object), 'isthmus-any-audience': 'true' }
     const written = await ask(agent.url, 'PUT', put, {}, JSON.stringify(given))
     t.equal(written.status, 200, String(written.body))
     const read = await ask(agent.url, 'GET', get)

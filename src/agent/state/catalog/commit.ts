@@ -14,7 +14,7 @@ import type { Tables } from './tables/tables.ts'
 import { WriteGate } from './write-gate.ts'
 
 const minAttempts = 20
-const maxRetryMs = 10_000
+const maxRetryMs = 30_000
 /** After this many conflicts, a write runs while all other writes of this process wait. */
 const attemptsBeside = 4
 

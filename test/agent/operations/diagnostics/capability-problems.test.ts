@@ -51,6 +51,6 @@ t.test('a caller that ignores VirtualPorts is named', async t => {
   t.notMatch(problems(ownCapabilities), 'VirtualPorts', 'a built-in proxy applies them')
   t.match(problems([]), 'ignores VirtualPorts', 'an older one does not')
   t.notMatch(problems(envoy), 'VirtualPorts', 'the app of an Envoy cannot dial the name')
-  await world.entry({ kind: 'service-defaults', name: 'api', mode: 'transparent' })
+  await world.meshService('api', { mode: 'transparent' })
   t.match(problems(envoy), 'ignores VirtualPorts', 'unless the Envoy is transparent')
 })

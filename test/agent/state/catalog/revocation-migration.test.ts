@@ -12,6 +12,8 @@ import {
 } from '../../../../src/agent/state/catalog/revocation-migration.ts'
 import { revokedCallsText } from '../../../../src/mesh/access/revocation-text.ts'
 import { emptyHistory } from '../../../../src/mesh/apply/history.ts'
+import { ServiceDefaults } from '../../../../src/mesh/config/config-entry.ts'
+import { ImportedServices } from '../../../../src/mesh/config/imported-services.ts'
 import { ServiceIntentions } from '../../../../src/mesh/config/intention-entry.ts'
 import { asWritten } from '../../../../src/mesh/sharing/group-expansion.ts'
 import { ShareRequest } from '../../../../src/wire/sharing/shares.ts'
@@ -44,6 +46,15 @@ async function scene(t: Test, hasOlderServers = false) {
     unshare: () => unshareServices({ services: ['api'], callers: [{ name: 'web', peer: 'east' }], isDryRun: false }, parts, permit),
   }
 }
+
+t.test('names with ports are refused beside older servers', async t => {
+  const { configEntries } = await scene(t, true)
+  for (const entry of [
+    ServiceDefaults.parse({ kind: 'service-defaults', name: 'git', virtualPorts: [{ port: 22, service: 'ssh' }] }),
+    ImportedServices.parse({ kind: 'imported-services', name: 'east', services: [{ name: 'git', hosts: ['git.example:22'] }] }),
+  ])
+    await t.rejects(configEntries.write(entry), /need every server upgraded/, entry.kind)
+})
 
 t.test('a mark closes no call that the entries allow', async t => {
   const { stored, history, migrate, revoked, isOpen, tables } = await scene(t)

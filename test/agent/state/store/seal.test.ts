@@ -159,7 +159,8 @@ t.test('each class of keys is known to be secret or not', t => {
   const open = `observed restore node service configEntry kv session sessionLocks queryName peering trustBundle imported importedChunk virtualIp virtualAddress
     caConfiguration caRoot caIssuance member joinToken aclSecret aclPolicy aclRole aclName aclBindingRule aclBootstrap aclMode localNode localConfigured localEpoch lockDelay leader lostNode removedNode generation server clusterKey
     proxySightings importedFreshness autopilot dataFormat partition partialRestore partialBackup latestBackup audit clusterIp serviceRoute pod podRanges
-    externalName suspension sharePeriod pendingChange revoked holder peerKeys formerPeer appliedFile history portOwner openRestriction notified notifyPending drain stop security loopbackDns metricsPort metricsPorts`
+    externalName suspension sharePeriod pendingChange revoked holder peerKeys formerPeer appliedFile history portOwner openRestriction notified notifyPending drain stop security loopbackDns metricsPort metricsPorts
+    departure departures ofRemovedPartition removedPartitions ancestor rollback`
   const ofSeveral = 'ofQuery importedChunks importedGeneration importedPrefixes localAll localRecordOf'
   const judged = new Set([...secret, ...`${open} ${ofSeveral}`.split(/\s+/)])
   t.same(

@@ -37,8 +37,8 @@ export interface PartitionRules {
 }
 
 export type ParsedRules =
-  /** `ignored` lists the parts that have no effect. */
-  { ok: true; rules: PolicyRules; ignored: string[] } | { ok: false; problem: string; detail?: string }
+  /** `ignored` describes the parts that have no effect, and `unknown` those among them that have an unknown word. */
+  { ok: true; rules: PolicyRules; ignored: string[]; unknown: string[] } | { ok: false; problem: string; detail?: string }
 
 const plainResources: readonly PlainResource[] = ['acl', 'keyring', 'operator', 'mesh', 'peering']
 
@@ -67,15 +67,22 @@ class Refusal extends Error {
 
 export function parseRules(text: string): ParsedRules {
   try {
-    const ignored: string[] = []
-    return { ok: true, rules: rulesOf(read(text), 'policy', ignored), ignored }
+    const ignored: Ignored = { unknown: [], other: [] }
+    return {
+      ok: true,
+      rules: rulesOf(read(text), 'policy', ignored),
+      ignored: [...ignored.unknown, ...ignored.other],
+      unknown: ignored.unknown,
+    }
   } catch (error) {
     if (error instanceof Refusal) return { ok: false, problem: error.message, ...(error.detail && { detail: error.detail }) }
     throw error
   }
 }
 
-function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition' | 'namespace', ignored: string[]): PolicyRules {
+type Ignored = Record<'unknown' | 'other', string[]>
+
+function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition' | 'namespace', ignored: Ignored): PolicyRules {
   const rules: PolicyRules = { plain: {}, named: [] }
   const { plain, named } = rules
   const given = new Set<string>()
@@ -92,12 +99,12 @@ function rulesOf(source: Record<string, unknown>, within: 'policy' | 'partition'
     } else if (within !== 'namespace' && /^namespace(?:_prefix)?$/.test(resource)) {
       for (const { name, prefix, body } of namedBlocks(resource, value)) {
         const inner = (prefix ? 'default'.startsWith(name) : name === 'default') ? rulesOf(body, 'namespace', ignored) : undefined
-        if (!inner) ignored.push(`${resource} ${JSON.stringify(name)} matches no namespace; the only one is default`)
+        if (!inner) ignored.other.push(`${resource} ${JSON.stringify(name)} matches no namespace; the only one is default`)
         for (const [each, level] of Object.entries(inner?.plain ?? {}) as [PlainResource, AccessLevel][]) {
           // In Consul, a rule without a name in a namespace block covers only that namespace. Here it would cover the whole partition or
           // cluster, so it is applied only if it denies.
           if (level === 'deny') plain[each] = level
-          else ignored.push(`${each} = "${level}" in a namespace block grants nothing; write it outside of the block`)
+          else ignored.other.push(`${each} = "${level}" in a namespace block grants nothing; write it outside of the block`)
         }
         named.push(...(inner?.named ?? []))
       }
@@ -154,13 +161,13 @@ function levelOf(text: string, list: boolean): AccessLevel | undefined {
   return undefined
 }
 
-function namedRules(key: string, value: unknown, ignored: string[]): NamedRule[] {
+function namedRules(key: string, value: unknown, ignored: Ignored): NamedRule[] {
   const form = key.toLowerCase()
   const prefix = form.endsWith('_prefix')
   const resource = namedResources.find(each => each === (prefix ? form.slice(0, -'_prefix'.length) : form))
   if (resource === undefined) {
     const all = [...plainResources, ...namedResources.map(each => `${each}[_prefix]`)].join(', ')
-    ignored.push(`${JSON.stringify(key)} is not an ACL resource; use one of: ${all}`)
+    ignored.unknown.push(`${JSON.stringify(key)} is not an ACL resource; use one of: ${all}`)
     return []
   }
   const example = `${form} "NAME" { policy = "read" }`
@@ -181,7 +188,7 @@ function blocks(value: unknown, example: string): Record<string, unknown>[] {
 function namedRule(
   { resource, prefix, name }: Pick<NamedRule, 'resource' | 'prefix' | 'name'>,
   body: Record<string, unknown>,
-  ignored: string[],
+  ignored: Ignored,
 ): NamedRule {
   const { type, name: nameMember, enterprise, intentions: hasIntentions } = shown[resource]
   const form = `${resource}${prefix ? '_prefix' : ''}`
@@ -189,7 +196,7 @@ function namedRule(
   for (const [key, value] of Object.entries(body)) {
     const member = key.toLowerCase()
     if (member !== 'policy' && !(member === 'intentions' && hasIntentions)) {
-      ignored.push(
+      ignored.unknown.push(
         `${form} ${JSON.stringify(name)} has no member ${JSON.stringify(key)}; it takes policy${hasIntentions ? ' and intentions' : ''}`,
       )
       continue

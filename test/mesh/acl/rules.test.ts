@@ -15,7 +15,7 @@ t.test('one rule has many spellings', async t => {
     ' {"service": [{"web": {"policy": "read"}}]}',
     '{"service": {"web": [{"policy": "read"}]}}',
   ]
-  for (const text of texts) t.same(parseRules(text), { ok: true, rules: { plain: {}, named: [web] }, ignored: [] }, text)
+  for (const text of texts) t.same(parseRules(text), { ok: true, rules: { plain: {}, named: [web] }, ignored: [], unknown: [] }, text)
 })
 
 t.test('all resources, with their prefix forms', async t => {
@@ -74,7 +74,7 @@ t.test('what is not known is ignored as in Consul, and named', async t => {
     ],
   ]
   for (const [text, named, ignored] of cases)
-    t.matchOnly(parseRules(text), { ok: true, rules: { plain: {}, named }, ignored: [ignored] }, text)
+    t.matchOnly(parseRules(text), { ok: true, rules: { plain: {}, named }, ignored: [ignored], unknown: [ignored] }, text)
 })
 
 t.test('what cannot be read is refused, and says what was meant', async t => {
@@ -95,7 +95,7 @@ t.test('what cannot be read is refused, and says what was meant', async t => {
 })
 
 t.test('no rules are rules, and those that are built in can be read', async t => {
-  const none = { ok: true, rules: { plain: {}, named: [] }, ignored: [] }
+  const none = { ok: true, rules: { plain: {}, named: [] }, ignored: [], unknown: [] }
   for (const text of ['', '  ', '# only a comment', '{}']) t.same(parseRules(text), none)
   for (const text of [...builtinPolicies.map(each => each.rules), serviceIdentityRules('web'), nodeIdentityRules('n1')]) {
     t.ok(parseRules(text).ok, text)

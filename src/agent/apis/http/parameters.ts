@@ -85,6 +85,7 @@ export const parameters = {
   source: { what: "an intention's source", schema: text },
   'source-type': { what: 'the type of source; only consul exists', schema: text },
   stale: { what: 'allow any server to answer', schema: flag },
+  strict: { what: 'refuse unknown words in the rules of a policy', schema: flag },
   tag: { what: 'a tag that the instances must have', schema: texts },
   url: { what: 'a request to an ingress or API gateway, such as https://shop.example.com/items', schema: text },
   view: { what: 'a view of the web UI, as VERSION:NAME', schema: texts },

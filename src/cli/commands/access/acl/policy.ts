@@ -26,6 +26,7 @@ const withRules = (command: Command) =>
   command
     .option('--rules <rules>', 'rules in HCL or JSON: a text, @FILE, or - for standard input')
     .option('--valid-datacenter <name>', 'datacenter in which it applies; default: all; repeatable', collectTexts)
+const strict = { strict: 'true' }
 const noMerge = ['--no-merge', 'replace everything: settings without a flag are cleared'] as const
 
 export function registerAclPolicies(acl: Command, context: CliContext): void {
@@ -35,7 +36,7 @@ export function registerAclPolicies(acl: Command, context: CliContext): void {
     if (!flags.name) throw new UserError("Missing require '-name' flag")
     const Rules = flags.rules === undefined ? '' : await readTextValue(flags.rules, 'the rules', context)
     const body = { Name: flags.name, Description: flags.description ?? '', Rules, Datacenters: flags.validDatacenter }
-    const made = await client.json('PUT', '/v1/acl/policy', { body }).catch((error: Error) => {
+    const made = await client.json('PUT', '/v1/acl/policy', { body, query: strict }).catch((error: Error) => {
       throw new UserError(`Failed to create new policy: ${error.message}`)
     })
     show(context, format, made, each => policyText(each, flags.meta))
@@ -54,7 +55,10 @@ export function registerAclPolicies(acl: Command, context: CliContext): void {
       Rules: flags.rules === undefined ? kept.Rules : await readTextValue(flags.rules, 'the rules', context),
       Datacenters: flags.validDatacenter ?? kept.Datacenters,
     }
-    const written = await doing(`updating policy ${JSON.stringify(id)}`, client.json('PUT', apiPath('/v1/acl/policy/*', id), { body }))
+    const written = await doing(
+      `updating policy ${JSON.stringify(id)}`,
+      client.json('PUT', apiPath('/v1/acl/policy/*', id), { body, query: strict }),
+    )
     show(context, format, written, each => policyText(each, flags.meta))
   })
   withMeta(withRules(withContent(update)))

@@ -7,7 +7,7 @@ import { badRequest } from '../../errors.ts'
 import { blockingRead } from '../../blocking.ts'
 import { LazyList } from '../../json-text.ts'
 import { json, metaHeaders, noteHeader } from '../../reply.ts'
-import { decodeBody, uintParam } from '../../request.ts'
+import { boolParam, decodeBody, uintParam } from '../../request.ts'
 import { type Call, type Route, route } from '../../route.ts'
 import { aclOf, readsAcl, writesAcl } from './acl-access.ts'
 import { parseRules } from '../../../../../mesh/acl/rules.ts'
@@ -84,10 +84,19 @@ function written(policy: AclPolicy) {
 
 const maxNotes = 5
 
+/** With `?strict`, refuses an unknown word that the stored rules lack. Without it, the word is ignored, as Consul's clients expect. */
+function refuseUnknownWords({ query }: Call, rules: string, stored = ''): void {
+  if (!boolParam(query, 'strict')) return
+  const [former, next] = [stored, rules].map(text => parseRules(text)).map(parsed => (parsed.ok ? parsed.unknown : []))
+  const added = next!.find(each => !former!.includes(each))
+  if (added !== undefined) throw new MeshError('bad-request', `Nothing was saved: ${added.slice(0, 400)}`)
+}
+
 async function createPolicy(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
   if (request.id !== '') throw badRequest('Cannot specify the ID when creating a new policy')
+  refuseUnknownWords(call, request.rules)
   return written(await acl.policies.writePolicy(request))
 }
 
@@ -95,6 +104,7 @@ async function updatePolicy(call: Call) {
   const acl = aclOf(call)
   const request = decodeBody(call.body, AclPolicy, { prefix: 'Policy decoding failed', namespaceHint: true })
   if (request.id !== '' && request.id !== call.rest) throw badRequest('Policy ID in URL and payload do not match')
+  refuseUnknownWords(call, request.rules, acl.policies.policy(call.rest).value?.rules)
   return written(await acl.policies.writePolicy({ ...request, id: call.rest }, uintParam(call.query, 'cas')))
 }
 
@@ -132,7 +142,8 @@ export const aclPolicyRoutes: Route[] = [
     scope: 'partition',
     body: AclPolicy,
     needs: writesAcl,
-    what: 'creates a policy',
+    takes: ['strict'],
+    what: 'creates a policy; ?strict refuses unknown words in its rules',
     handler: createPolicy,
   }),
   route('GET', '/v1/acl/policy/name/*', {
@@ -153,8 +164,8 @@ export const aclPolicyRoutes: Route[] = [
     scope: 'partition',
     body: AclPolicy,
     needs: writesAcl,
-    takes: ['cas'],
-    what: 'updates a policy; ?cas= only if its index is unchanged, else status 409',
+    takes: ['cas', 'strict'],
+    what: 'updates a policy; ?cas= only if its index is unchanged, else status 409; ?strict refuses new unknown words in its rules',
     handler: updatePolicy,
   }),
   route('DELETE', '/v1/acl/policy/*', {

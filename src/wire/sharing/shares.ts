@@ -22,6 +22,8 @@ export const Previewed = z.object({
   changes: z.array(z.object({ kind: z.string(), line: z.string() })).default([]),
   /** Replaces the expiry that `TTL` would give now, unless it has passed. */
   expiresAt: z.string().optional(),
+  /** The `Peerings` of the dry run. */
+  peerings: z.array(z.number()).optional(),
 })
 export type Previewed = z.infer<typeof Previewed>
 
@@ -77,6 +79,8 @@ export interface ShareResult extends Diffed {
   URLs?: string[]
   /** After a PUT with a `TTL`: the resulting expiry. */
   ExpiresAt?: string | undefined
+  /** After the dry run of a PUT: the `CreateIndex` of each caller's peering, or 0 if it has none. */
+  Peerings?: number[] | undefined
   /** After a PUT: set if it replaced terms that allowed calls. Those terms may be wider than the new ones. */
   ReplacesTerms?: boolean
   /** Absent after a dry run, and after a PUT that changes nothing. */

@@ -1,4 +1,7 @@
 /** Refuses a change that differs from the dry run which its client has shown. Call it inside the transaction that computes the change. */
+import { isSameJson } from '../../../lib/collections/same-json.ts'
+import { hasEnded } from '../../../mesh/peering/peering.ts'
+import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { MeshError } from '../../../lib/errors.ts'
 import { type Difference, diffLine } from '../../../mesh/sharing/differences.ts'
 import type { Previewed } from '../../../wire/sharing/shares.ts'
@@ -13,6 +16,16 @@ export function demandPreviewed(previewed: Previewed | undefined, part: 'entries
       'conflict',
       'Nothing was saved, because the effect of this change is no longer that of its preview. Preview it again.',
     )
+}
+
+/** Identifies the peering of each caller, because its name may pass to another cluster. */
+export function peeringsOf(callers: readonly { peer: string }[], tables: Pick<Tables, 'peering'>): number[] {
+  return callers.map(({ peer }) => tables.peering(peer).value).map(each => (each && !hasEnded(each) ? each.createIndex : 0))
+}
+
+export function demandSamePeerings(previewed: Previewed, present: readonly number[]): void {
+  if (previewed.peerings && !isSameJson(previewed.peerings, present))
+    throw new MeshError('conflict', 'Nothing was saved, because the partner was removed or replaced after the preview. Preview it again.')
 }
 
 /**

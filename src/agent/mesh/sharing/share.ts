@@ -30,7 +30,7 @@ import type { Alongside } from '../../state/catalog/pending-changes.ts'
 import type { Tables } from '../../state/catalog/tables/tables.ts'
 import { currentActor, refineActor } from '../../lib/actor.ts'
 import { commitAppShare } from './apps.ts'
-import { demandPreviewed } from './previewed.ts'
+import { demandPreviewed, demandSamePeerings, peeringsOf } from './previewed.ts'
 import { diffOf, replacesTerms } from './share-diff.ts'
 import { inheritanceNotes } from './share-notes.ts'
 import { type Shared, demandHttp, demandReachableByGuests, readShareRequest } from './share-request.ts'
@@ -73,6 +73,7 @@ export async function shareServices(
   const terms = { ...given, members, expiresAt }
   let notes: string[] = []
   const review = (next: ShareEntry[], entries: ShareEntries) => {
+    if (previewed) demandSamePeerings(previewed, peeringsOf(callers, tables))
     if (request.mustBeActive && !services.every(service => callers.every(caller => isActive(entries.intentions(service), caller))))
       throw new MeshError('bad-request', advised`the share has ended, so nothing was changed; "${isthmus`share`}" lists the active ones`)
     for (const service of currentActor()?.claimedFile ? services : [])

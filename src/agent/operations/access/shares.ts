@@ -36,7 +36,7 @@ import { sourceWithProxies, forgedPartnerNotes, permitOf, sharingParts, sharingS
 import { type Share, shareServices } from '../../mesh/sharing/share.ts'
 import { stillPassing, unshareServices } from '../../mesh/sharing/unshare.ts'
 import { liftRevocations } from '../../mesh/sharing/lift.ts'
-import { demandPreviewedRemoval } from '../../mesh/sharing/previewed.ts'
+import { demandPreviewedRemoval, peeringsOf } from '../../mesh/sharing/previewed.ts'
 import { suspensionStatement } from '../../mesh/sharing/share-diff.ts'
 import { sharingView } from '../../mesh/sharing/sharing-view.ts'
 import type { AccessRequest } from './request.ts'
@@ -69,6 +69,7 @@ export async function share(call: AccessRequest, request: Share): Promise<{ resu
     ...diffed(shared.differences),
     Warnings: entryWarnings(call, changes),
     ExpiresAt: shared.expiresAt,
+    ...(dryRun && { Peerings: peeringsOf(callers, call.unfiltered) }),
     ...(shared.replacesTerms && { ReplacesTerms: true }),
   }
   // After a dry run, the warnings must be about the entries as they would be.

@@ -3,8 +3,8 @@ import t, { type Test } from 'tap'
 import type { ShareResult } from '../../../../src/wire/sharing/shares.ts'
 import { agentWithHttp } from '../../../support/scenes/agent-parts.ts'
 
-async function scene(t: Test, path: string) {
-  const agent = await agentWithHttp({ grpc: false })
+async function scene(t: Test, path: string, grpc = false) {
+  const agent = await agentWithHttp({ grpc })
   t.teardown(() => agent.close())
   const send = async (method: string, body: object) => {
     const response = await fetch(`${agent.url}/v1/isthmus/${path}`, { method, body: JSON.stringify(body) })
@@ -12,10 +12,10 @@ async function scene(t: Test, path: string) {
     return (await response.json()) as ShareResult
   }
   const preview = async (body: object, method = 'PUT') => {
-    const { Changes, Diff, ExpiresAt } = await send(method, { ...body, DryRun: true })
-    return { Changes: Changes.map(({ Kind }, at) => ({ Kind, Line: Diff[at] })), ExpiresAt }
+    const { Changes, Diff, ExpiresAt, Peerings } = await send(method, { ...body, DryRun: true })
+    return { Changes: Changes.map(({ Kind }, at) => ({ Kind, Line: Diff[at] })), ExpiresAt, Peerings }
   }
-  return { send, preview }
+  return { send, preview, url: agent.url }
 }
 
 const refusal = /^409 Nothing was saved/
@@ -28,6 +28,15 @@ t.test('a share is not saved after its caller was revoked, even if its export st
   const Previewed = await preview(edit)
   await send('DELETE', share)
   await t.rejects(send('PUT', { ...edit, Previewed }), { message: refusal })
+})
+
+t.test('a share is not saved after its partner was offboarded', async t => {
+  const { send, preview, url } = await scene(t, 'shares', true)
+  const post = (path: string, body: object) => fetch(url + path, { method: 'POST', body: JSON.stringify(body) })
+  await post('/v1/peering/token', { PeerName: 'east' })
+  const Previewed = await preview(share)
+  await post('/v1/isthmus/offboard', { Peer: 'east' })
+  await t.rejects(send('PUT', { ...share, Previewed }), { message: /^409 .*removed or replaced/ })
 })
 
 t.test('a share is saved with its previewed expiry, whatever has changed for other callers', async t => {

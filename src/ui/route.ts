@@ -23,8 +23,20 @@ export const href = (page: string, parameters?: Parameters) =>
 export const serviceHref = (name: ServiceName, tab?: string) =>
   href('service', { name: name.service, peer: name.peer, tab, partition: name.partition })
 
+let redirected: string | undefined
+
+/** Leads the user to another page, as after a form has saved. */
 export function go(page: string, parameters?: Parameters): void {
+  const former = location.href
   location.hash = href(page, parameters)
+  redirected = location.href === former ? undefined : location.href
+}
+
+/** Returns true once for the page that `go` has just led to. */
+export function isRedirect(url: string): boolean {
+  const is = url === redirected
+  redirected = undefined
+  return is
 }
 
 /** Stores a filter in the URL without adding an entry to the browser's history. */

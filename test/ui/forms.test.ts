@@ -62,16 +62,20 @@ async function attempt(page: Page, name?: string): Promise<string> {
 
 const has = (page: Page, name: string) => dialogOf(page).getByRole('button', { name, exact: true }).isVisible()
 
-async function runCase(t: Test, page: Page, each: FormCase): Promise<void> {
-  const toLastStep = async () => ((await has(page, 'Preview')) ? attempt(page) : '')
+async function openForm(page: Page, { url, open }: Pick<FormCase, 'url' | 'open'>): Promise<void> {
   await page.goto('about:blank')
-  await page.goto(each.url)
-  for (const name of each.open)
+  await page.goto(url)
+  for (const name of open)
     await page
       .getByRole('button', { name: new RegExp(`^${name}`) })
       .last()
       .click()
   await dialogOf(page).locator('[type=submit]').waitFor()
+}
+
+async function runCase(t: Test, page: Page, each: FormCase): Promise<void> {
+  const toLastStep = async () => ((await has(page, 'Preview')) ? attempt(page) : '')
+  await openForm(page, each)
   if (each.bad) {
     await fill(page, { ...each.typed, ...each.bad[0] })
     t.match(await attempt(page), each.bad[1], 'bad input is explained')
@@ -96,6 +100,32 @@ async function runCase(t: Test, page: Page, each: FormCase): Promise<void> {
   let stored = ''
   await until('the change is stored', async () => each.expected.test((stored = JSON.stringify(await each.stored())))).catch(() => {})
   t.match(stored, each.expected, 'the result has what was typed')
+}
+
+interface OverlapCase extends Pick<FormCase, 'name' | 'url' | 'open' | 'typed' | 'stored'> {
+  /** Stores the record as it is before both changes. */
+  reset: () => Promise<unknown>
+  /** Changes the list or text that `typed` changes too. */
+  theirs: () => Promise<unknown>
+  /** Matches the JSON of each version. */
+  expected: Record<'Load theirs' | 'Replace theirs', RegExp>
+}
+
+/** Two people change one list or text. The second can only choose between the two versions. */
+async function runOverlap(t: Test, page: Page, each: OverlapCase): Promise<void> {
+  for (const [choice, expected] of Object.entries(each.expected)) {
+    await each.reset()
+    await openForm(page, each)
+    await fill(page, each.typed)
+    await each.theirs()
+    for (const when of ['at first', 'at a retry']) t.match(await attempt(page), /also changed in the meantime/, `${when}, nothing is saved`)
+    await seen(dialogOf(page), 'The other change')
+    if (choice === 'Replace theirs') t.equal(await attempt(page, choice), '', choice)
+    else await press(dialogOf(page), choice)
+    while (await dialogOf(page).isVisible()) if (!t.equal(await attempt(page), '', 'the form goes on')) return
+    t.match(JSON.stringify(await each.stored()), expected, `${choice} stores that version`)
+    if (choice === 'Load theirs') await seen(page, 'Nothing was changed')
+  }
 }
 
 t.test('the forms for partners and config entries', { skip }, async t => {
@@ -375,7 +405,7 @@ t.test('the forms for partners and config entries', { skip }, async t => {
       typed: { Percent: '10', Service: 'apl' },
       bad: [{ Percent: '50' }, /add up to 100/],
       preview: /No service "apl" is registered in this cluster. Did you mean api\?.*- 90% api.*10% api@west.*\+ 90% api.*10% apl/s,
-      meanwhile: () => split(80, { owner: 'platform' }),
+      meanwhile: () => split(90, { owner: 'platform' }),
       conflict: changed,
       stored: read(east, '/v1/config/service-splitter/api'),
       expected: /^(?=.*platform).*"apl"/,
@@ -425,6 +455,58 @@ t.test('the forms for partners and config entries', { skip }, async t => {
     },
   ]
   for (const each of cases) await run(each)
+
+  const group = (...peers: string[]) => ({ Kind: 'sameness-group', Name: 'pair', Members: peers.map(Peer => ({ Peer })) })
+  const permit = (PathPrefix: string) => () =>
+    write(east, {
+      Kind: 'service-intentions',
+      Name: 'docs',
+      Sources: [{ Name: 'web', Permissions: [{ Action: 'allow', HTTP: { PathPrefix } }] }],
+    })
+  const overlaps: OverlapCase[] = [
+    {
+      name: 'the members of a group',
+      url: atEast('config'),
+      open: ['Edit sameness-group pair'],
+      typed: { 'Entry as JSON': JSON.stringify(group('west', 'mine')) },
+      reset: () => write(east, group('west')),
+      theirs: () => write(east, group('theirs')),
+      stored: read(east, '/v1/config/sameness-group/pair'),
+      expected: { 'Load theirs': /^(?!.*mine).*theirs/, 'Replace theirs': /^(?!.*theirs).*mine/ },
+    },
+    {
+      name: 'the decision of an intention',
+      url: atEast('intentions'),
+      open: ['Edit web to docs'],
+      typed: { Allow: '' },
+      reset: permit('/'),
+      theirs: permit('/theirs'),
+      stored: read(east, '/v1/config/service-intentions/docs'),
+      expected: { 'Load theirs': /theirs/, 'Replace theirs': /^(?!.*Permissions)/ },
+    },
+    {
+      name: 'the shares of a split',
+      url: atEast('service?name=api'),
+      open: ['Split traffic'],
+      typed: { Service: 'mine' },
+      reset: () => split(90),
+      theirs: () => split(70),
+      stored: read(east, '/v1/config/service-splitter/api'),
+      expected: { 'Load theirs': /^(?!.*mine).*"Weight":70/, 'Replace theirs': /"Weight":90.*mine/ },
+    },
+    {
+      name: 'the paths of a share',
+      url: atWest('peer?name=east'),
+      open: ['Edit the share of api with web@east'],
+      typed: { 'Only these paths': '/v1 /mine' },
+      reset: () => share({ Paths: ['/v1'], Replace: true }),
+      theirs: () => share({ Paths: ['/theirs'], Replace: true }),
+      stored: shares,
+      expected: { 'Load theirs': /^(?!.*mine).*theirs/, 'Replace theirs': /^(?!.*theirs).*mine/ },
+    },
+  ]
+  for (const each of overlaps) await t.test(`two edits of ${each.name}`, t => runOverlap(t, page, each))
+  await west.api('DELETE', '/v1/isthmus/shares', { Services: ['api'], Callers: ['web@east'] })
 
   await t.test("an edit of a group's share says that it leaves the group, and a double click saves nothing", async t => {
     await exportTo({ SamenessGroup: 'regions' })
@@ -485,7 +567,8 @@ t.test('the forms for keys, tokens and policies', { skip }, async t => {
   }
   await signIn(rootToken)
   const { policyId, AccessorID } = await tokenWith('ci', 'node_prefix "" { policy = "read" }')
-  const editPolicy = (Description: string) => api('PUT', `/v1/acl/policy/${policyId}`, { Name: 'ci', Description, Rules: '' })
+  const editPolicy = (Description: string, Rules = 'node_prefix "" { policy = "read" }') =>
+    api('PUT', `/v1/acl/policy/${policyId}`, { Name: 'ci', Description, Rules })
   const value = (key: string) => async () => (await api<Values[]>('GET', `/v1/kv/${key}`)).map(each => atob(each['Value']!))
   await api('PUT', '/v1/kv/mixed', 'a\r\nb\nc\r\n')
   const cases: FormCase[] = [
@@ -505,8 +588,7 @@ t.test('the forms for keys, tokens and policies', { skip }, async t => {
       url: uiUrl(port, 'key?name=mixed'),
       open: ['Edit'],
       typed: { Value: 'a\nb\nc\nd\n' },
-      meanwhile: () => api('PUT', '/v1/kv/mixed', 'theirs'),
-      conflict: changed,
+      meanwhile: () => api('PUT', '/v1/kv/unrelated', 'theirs'),
       stored: value('mixed'),
       expected: /"a\\r\\nb\\nc\\r\\nd\\r\\n"/,
     },
@@ -523,7 +605,8 @@ t.test('the forms for keys, tokens and policies', { skip }, async t => {
       name: 'create a policy',
       url: uiUrl(port, 'access?tab=Policies'),
       open: ['New policy'],
-      typed: { Name: 'taken', Description: 'mine' },
+      typed: { Name: 'taken', Description: 'mine', Rules: '' },
+      bad: [{ Rules: 'key_prefx "" { policy = "deny" }' }, /"key_prefx" is not an ACL resource/],
       meanwhile: () => api('PUT', '/v1/acl/policy', { Name: 'taken' }),
       conflict: /already exists/,
       resolved: { Name: 'free' },
@@ -581,6 +664,55 @@ t.test('the forms for keys, tokens and policies', { skip }, async t => {
     },
   ]
   for (const each of cases) await t.test(each.name, t => runCase(t, page, each))
+
+  const shared = await tokenWith('shared', '')
+  const link =
+    (...names: string[]) =>
+    () =>
+      api('PUT', `/v1/acl/token/${shared.AccessorID}`, { Description: 'shared', Policies: names.map(Name => ({ Name })) })
+  const setRules = (Rules: string) => () => api('PUT', `/v1/acl/policy/${shared.policyId}`, { Name: 'shared', Rules })
+  const expected = { 'Load theirs': /^(?!.*mine).*theirs/, 'Replace theirs': /^(?!.*theirs).*mine/ }
+  const overlaps: OverlapCase[] = [
+    {
+      name: 'a key',
+      url: uiUrl(port, 'key?name=mixed'),
+      open: ['Edit'],
+      typed: { Value: 'mine\nb' },
+      reset: () => api('PUT', '/v1/kv/mixed', 'a\nb'),
+      theirs: () => api('PUT', '/v1/kv/mixed', 'a\ntheirs'),
+      stored: value('mixed'),
+      expected,
+    },
+    {
+      name: 'the rules of a policy',
+      url: uiUrl(port, 'access?tab=Policies'),
+      open: ['shared'],
+      typed: { Rules: 'key "mine" { policy = "read" }' },
+      reset: setRules(''),
+      theirs: setRules('key "theirs" { policy = "deny" }'),
+      stored: () => api('GET', `/v1/acl/policy/${shared.policyId}`),
+      expected,
+    },
+    {
+      name: 'the policies of a token',
+      url: uiUrl(port, 'access'),
+      open: ['shared'],
+      typed: { free: '' },
+      reset: link('shared', 'global-management'),
+      theirs: link('shared'),
+      stored: () => api('GET', `/v1/acl/token/${shared.AccessorID}`),
+      expected: { 'Load theirs': /^(?!.*management)/, 'Replace theirs': /management.*free/ },
+    },
+  ]
+  for (const each of overlaps) await t.test(`two edits of ${each.name}`, t => runOverlap(t, page, each))
+
+  await t.test('a strict write refuses only the unknown words that it adds', async t => {
+    const Rules = 'key_prefx "" { policy = "deny" }'
+    const write = (text: string) => api('PUT', `/v1/acl/policy/${shared.policyId}?strict`, { Name: 'shared', Rules: text })
+    await t.rejects(write(Rules), /^400.*key_prefx/, 'a new one is refused')
+    await setRules(Rules)()
+    await t.resolves(write(`${Rules} operator = "read"`), 'a stored one may stay')
+  })
 
   await t.test('the agent refuses a write or a deletion with an outdated index', async t => {
     const stale = await tokenWith('stale', '')

@@ -239,7 +239,7 @@ t.test('the web UI', { skip }, async t => {
     t.match(await api('GET', '/v1/kv/dos'), [{ Flags: 42, Value: btoa('a\r\nc') }])
     await t.rejects(
       write('mine', () => api('PUT', '/v1/kv/dos', 'theirs')),
-      /was changed in the meantime/,
+      /also changed in the meantime/,
     )
     await visit(pages.key[0])
     await seen(page, hostileShown)
@@ -248,8 +248,7 @@ t.test('the web UI', { skip }, async t => {
 
   await t.test('is used with the keyboard: a dialog takes the focus and gives it back', async t => {
     const focused = () => page.evaluate('(document.activeElement.labels?.[0] ?? document.activeElement).textContent')
-    // The report of an earlier change would be the first stop.
-    await press(page, 'Dismiss')
+    t.equal(await page.getByText('The change is saved').count(), 0, 'the report of an earlier change has stayed on its page')
     await page.getByRole('link', { name: 'Intentions' }).press('Enter')
     await seen(page, 'New intention')
     for (const key of ['Tab', 'Enter']) await page.keyboard.press(key)

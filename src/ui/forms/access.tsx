@@ -2,13 +2,14 @@
 import { useState } from 'preact/hooks'
 import type { TokenJson, PolicyJson } from '../../wire/api/acl.ts'
 import { fillPath } from '../../wire/api/path.ts'
-import { api, readView, withCas } from '../live/api.ts'
-import { useView } from '../live/views.ts'
-import { confirmRemoval, finish, Form, openDialog, type Action } from '../parts/dialog.tsx'
+import { api, lastNote, readView, withCas } from '../live/api.ts'
+import { useView, withQuery } from '../live/views.ts'
+import { confirmRemoval, finish, Form, openDialog, unchanged, type Action } from '../parts/dialog.tsx'
 import { Check, CopyField, Field, ListField, ServiceField } from '../parts/fields.tsx'
 import { Facts } from '../parts/page.tsx'
+import { Notice } from '../parts/status.tsx'
 import { date } from '../text.ts'
-import { guardRecord, withEdits } from './conflict.ts'
+import { guardRecord, isEqual, useEdits } from './conflict.ts'
 
 const exampleRules = 'service_prefix "" {\n  policy = "read"\n}\nnode_prefix "" {\n  policy = "read"\n}\n'
 const isBuiltIn = (id: string) => id.startsWith('00000000-0000-0000-0000-0000000000')
@@ -52,10 +53,13 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
     ['Templated policies', before?.TemplatedPolicies?.map(each => each.TemplateName).join(', ')],
     ['Expires', before?.ExpirationTime && date(before.ExpirationTime)],
   ] as const
+  const withEdits = useEdits<typeof token>(before, setToken)
   const run = async () => {
     if (!readStored) return setSecret((await api('PUT', '/v1/acl/token', token)).SecretID)
-    const stored = await readStored()
-    await api('PUT', withCas(fillPath('/v1/acl/token/*', stored.AccessorID), stored.ModifyIndex), withEdits(stored, before, token))
+    const stored = await readStored(present => withEdits(present, token))
+    const edited = withEdits(stored, token)
+    if (isEqual(edited, stored)) return finish(unchanged)
+    await api('PUT', withCas(fillPath('/v1/acl/token/*', stored.AccessorID), stored.ModifyIndex), edited)
     finish('Saved the token')
   }
   if (secret) {
@@ -116,11 +120,20 @@ function TokenForm({ before }: { before: TokenJson | undefined }) {
 function PolicyForm({ before }: { before: PolicyJson | undefined }) {
   const [policy, setPolicy] = useState<Partial<PolicyJson>>(before ?? { Rules: exampleRules })
   const readStored = useGuarded('policy', before, async () => (await readView('policies', {})).find(each => each.ID === before?.ID))
+  const withEdits = useEdits<typeof policy>(before, setPolicy)
   const run = async () => {
-    const stored = (await readStored?.()) ?? null
-    const path = stored ? withCas(fillPath('/v1/acl/policy/*', stored.ID), stored.ModifyIndex) : '/v1/acl/policy'
-    await api('PUT', path, withEdits(stored, before, policy))
-    finish(`Saved the policy ${policy.Name}`)
+    const stored = (await readStored?.(present => withEdits(present, policy))) ?? null
+    const edited = withEdits(stored, policy)
+    if (isEqual(edited, stored)) return finish(unchanged)
+    const path = stored ? fillPath('/v1/acl/policy/*', stored.ID) : '/v1/acl/policy'
+    await api('PUT', withQuery(path, { strict: 'true', cas: stored?.ModifyIndex.toString() }), edited)
+    const title = `Saved the policy ${policy.Name}`
+    if (lastNote.value === '') return finish(title)
+    openDialog(
+      <Form title={title}>
+        <Notice tone="warn">{lastNote.value}</Notice>
+      </Form>,
+    )
   }
   const remove = before && deletion('policy', before.ID, before.Name, 'Tokens and roles that have it lose its rules at once.', readStored!)
   return (

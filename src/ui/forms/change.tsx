@@ -11,7 +11,7 @@ import { guardRecord } from './conflict.ts'
 import { withRemovals } from './removals.ts'
 import { entryText } from '../entries.ts'
 import { api, conflict, readEntry, withCas } from '../live/api.ts'
-import { finish, Form, type Action } from '../parts/dialog.tsx'
+import { finish, Form, FormError, unchanged, type Action } from '../parts/dialog.tsx'
 import { DiffLines, diffOf } from '../parts/diff-lines.tsx'
 import { Icon } from '../parts/icon.tsx'
 import { Name, Notice, Status } from '../parts/status.tsx'
@@ -81,6 +81,7 @@ export async function store(changes: readonly Change[]): Promise<void> {
 }
 
 async function save(changes: Change[]): Promise<void> {
+  if (changes.every(({ before, after }) => entryText(before) === entryText(after))) return finish(unchanged)
   await store(changes)
   finish(`${changes[0]!.after ? 'Saved' : 'Deleted'} ${changes.map(titleOf).join(', ')}`)
 }
@@ -107,11 +108,23 @@ export function ChangeForm({
       save(changes).catch(async (error: unknown) => {
         if (!(error instanceof Refusal && error.reason === 'changed')) throw error
         // The first time, `make` throws the other change. The next time, it applies the form on top of that change.
-        await show(make, verb)()
+        await show(make, verb)().catch((thrown: unknown) =>
+          Promise.reject(thrown instanceof FormError ? fromReview(thrown, make, verb) : thrown),
+        )
         throw new Error(`This was changed in the meantime, and nothing was saved. Check the new preview, and select ${verb} again.`)
       })
     setPreviewed({ ...(await preview(changes)), verb, commit })
   }
+  /** A remedy makes the preview outdated, so it leads to a new one, or back to the form. */
+  const fromReview = ({ message, lines, remedies }: FormError, make: Plan, verb: string) =>
+    new FormError(
+      message,
+      lines,
+      remedies.map(({ text, run, resubmits }) => ({
+        text,
+        run: () => Promise.resolve(run()).then(resubmits ? show(make, verb) : () => setPreviewed(undefined)),
+      })),
+    )
   return (
     <Form
       title={title}

@@ -1,5 +1,5 @@
 /** Edits a config entry of any kind as JSON. */
-import { useState } from 'preact/hooks'
+import { useRef, useState } from 'preact/hooks'
 import type { Entry } from '../../wire/views/ui-views.ts'
 import { entryText } from '../entries.ts'
 import { readEntry } from '../live/api.ts'
@@ -7,7 +7,7 @@ import { openLoaded } from '../parts/dialog.tsx'
 import { Field, Select } from '../parts/fields.tsx'
 import { messageOf } from '../text.ts'
 import { ChangeForm, useGuardedEntry } from './change.tsx'
-import { withEdits } from './conflict.ts'
+import { useEdits } from './conflict.ts'
 
 const templates: Record<string, object> = {
   'service-defaults': { Protocol: 'http' },
@@ -33,15 +33,18 @@ export function editEntry(kind: string, name: string): void {
 function EntryForm({ kind, name, before }: { kind: string; name: string; before: Entry | null }) {
   const template = (Kind: string) => ({ kind: Kind, text: entryText(before ?? { Kind, Name: name, ...templates[Kind] }) })
   const [draft, setDraft] = useState(template(kind))
+  /** The text of each template that the user has left, for when they return to it. */
+  const drafts = useRef(new Map<string, typeof draft>())
   const readStored = useGuardedEntry(kind, name, before)
+  const withEdits = useEdits(before, entry => setDraft({ ...draft, text: entryText(entry) }))
   const plan = async () => {
     const after = parse(draft.text)
     if (before && (after.Kind !== before.Kind || after.Name !== before.Name))
       throw new Error('Kind and Name cannot be changed. Create a new entry instead.')
     if (!before && (await readEntry(after.Kind, after.Name)))
       throw new Error(`${after.Kind} ${after.Name} already exists. Edit that entry.`)
-    const stored = before && (await readStored())
-    return [{ before: stored, after: withEdits(stored, before, after) }]
+    const stored = before && (await readStored(present => withEdits(present, after)))
+    return [{ before: stored, after: withEdits(stored, after) }]
   }
   return (
     <ChangeForm
@@ -54,7 +57,10 @@ function EntryForm({ kind, name, before }: { kind: string; name: string; before:
         <Select
           label="Template"
           value={draft.kind}
-          onChange={next => setDraft(template(next))}
+          onChange={next => {
+            drafts.current.set(draft.kind, draft)
+            setDraft(drafts.current.get(next) ?? template(next))
+          }}
           options={Object.keys(templates).map(each => [each, each])}
         />
       )}

@@ -10,13 +10,21 @@ import { useExpiredAt } from '../parts/partner.tsx'
 import { Notice } from '../parts/status.tsx'
 import { date, isSame } from '../text.ts'
 import { ChangeForm, toHttp, type Change } from './change.tsx'
-import { guardRecord, withEdits } from './conflict.ts'
+import { guardRecord, isEqual, useEdits } from './conflict.ts'
 import { blankPermission, JwtField, PermissionsField, ProtocolCheck } from './permissions.tsx'
 import { openShare } from './share.tsx'
 import { demandLocal, typedService } from './typed-names.ts'
 
 const kind = 'service-intentions'
-const isEqual = (a: unknown, b: unknown) => JSON.stringify(a) === JSON.stringify(b)
+
+/** The parts that the form edits. The action and the permissions exclude each other, so they count as one. */
+const fieldsOf = ({ Action, Permissions, Description }: Source, JWT: Jwt | undefined) => ({
+  Decision: { Action, Permissions },
+  Description,
+  JWT,
+})
+const actionOf = (decision?: Pick<Source, 'Action' | 'Permissions'>) =>
+  decision?.Permissions?.length ? 'permissions' : (decision?.Action ?? 'allow')
 
 /** Identities are case-sensitive, so `Web` and `web` are different callers. */
 function sourceIn(entry: Intentions | null, wanted: Source, own: string): Source | undefined {
@@ -47,7 +55,7 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
   const expiredAt = useExpiredAt(to, stored)
   const [source, setSource] = useState(stored ?? named)
   const [destination, setDestination] = useState(to)
-  const [action, setAction] = useState(stored?.Permissions?.length ? 'permissions' : (stored?.Action ?? 'allow'))
+  const [action, setAction] = useState(actionOf(stored))
   const [permissions, setPermissions] = useState(stored?.Permissions ?? [blankPermission])
   const [jwt, setJwt] = useState<Jwt | undefined>(entry?.JWT)
   const [becomesHttp, setBecomesHttp] = useState('')
@@ -60,25 +68,33 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
     return guardRecord('This intention', entry, () => readEntry<Intentions>(kind, to), textOf)
   })
 
-  const replaceBy = async (typed: Source[]): Promise<Change<Intentions>> => {
-    const before = await (stored ? readStored() : readEntry<Intentions>(kind, destination))
-    const present = sourceIn(before, typed[0] ?? source, own)
+  const withEdits = useEdits(stored && fieldsOf(stored, entry?.JWT), ({ Decision, Description, JWT }) => {
+    setAction(actionOf(Decision))
+    setPermissions(Decision.Permissions ?? [blankPermission])
+    setSource({ ...source, Description })
+    setJwt(JWT)
+  })
+
+  /** Without `typed`, the intention is deleted. */
+  const replaceBy = async (typed?: Source): Promise<Change<Intentions>> => {
+    const edit = (from: Intentions | null) => {
+      const present = stored && sourceIn(from, stored, own)
+      return typed && withEdits(present ? fieldsOf(present, from?.JWT) : null, fieldsOf(typed, jwt))
+    }
+    const before = await (stored ? readStored(edit) : readEntry<Intentions>(kind, destination))
+    const present = sourceIn(before, typed ?? source, own)
     if (present && !stored) throw new Error('This caller has an intention for this service already. Edit that one.')
-    // The action and the permissions exclude each other, so an edit of one replaces both.
-    const next = typed.map(each => {
-      const { Action, Permissions } = each
-      const isEdited = !isEqual([Action, Permissions], [stored?.Action, stored?.Permissions])
-      return { ...withEdits(present ?? null, stored, each), ...(isEdited && { Action, Permissions }) }
-    })
-    const changesJwt = next.length > 0 && !isEqual(jwt, entry?.JWT)
+    const edited = edit(before)
+    const next = edited ? [{ ...(present ?? typed!), ...edited.Decision, Description: edited.Description }] : []
+    const changesJwt = typed !== undefined && !isEqual(jwt, entry?.JWT)
     if (changesJwt && !stored && !isEqual(before?.JWT, entry?.JWT))
       throw new Error(`${destination} has a different JWT requirement than this form shows. Open one of its intentions to change it.`)
+    const JWT = edited && (present || changesJwt) ? edited.JWT : before?.JWT
     const others = before?.Sources ?? []
     const Sources = present ? others.flatMap(each => (each === present ? next : each)) : [...others, ...next]
-    return {
-      before,
-      after: Sources.length === 0 ? null : { Kind: kind, Name: destination, ...before, Sources, ...(changesJwt && { JWT: jwt }) },
-    }
+    // A JWT requirement outlives the last source, so that the next caller needs a JWT too.
+    const isEmpty = Sources.length === 0 && !JWT?.Providers?.length
+    return { before, after: isEmpty ? null : { Kind: kind, Name: destination, ...before, Sources, JWT } }
   }
   const plan = async () => {
     if (to === '') demandLocal(destination, 'Its own cluster decides who may call it: write the intention there.')
@@ -88,7 +104,7 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
     const decision = isPerRequest ? { Action: undefined, Permissions: permissions } : { Action: action, Permissions: undefined }
     return [
       ...(needsHttp && becomesHttp === destination ? [await toHttp(destination)] : []),
-      await replaceBy([{ ...source, Name: service, Peer: peer || undefined, Partition: partition, ...decision }]),
+      await replaceBy({ ...source, Name: service, Peer: peer || undefined, Partition: partition, ...decision }),
     ]
   }
 
@@ -97,7 +113,7 @@ function IntentionForm({ entry, named, to }: { entry: Intentions | null; named: 
       title={stored ? 'Edit intention' : 'New intention'}
       plan={plan}
       needs="intention"
-      remove={stored && (async () => [await replaceBy([])])}
+      remove={stored && (async () => [await replaceBy()])}
     >
       {stored && expiredAt && (
         <Notice tone="warn">

@@ -4,11 +4,11 @@ import { Refusal } from '../../wire/views/field-names.ts'
 import type { KeyView } from '../../wire/views/ui-views.ts'
 import { fillPath } from '../../wire/api/path.ts'
 import { api, conflict, readView, withCas } from '../live/api.ts'
-import { confirmRemoval, finish, Form, openDialog } from '../parts/dialog.tsx'
+import { confirmRemoval, finish, Form, openDialog, unchanged } from '../parts/dialog.tsx'
 import { Field } from '../parts/fields.tsx'
 import { go } from '../route.ts'
 import { withQuery } from '../live/views.ts'
-import { guardRecord } from './conflict.ts'
+import { guardRecord, useEdits } from './conflict.ts'
 
 /** Returns the key's value as text, or undefined if it is not valid UTF-8. */
 export function textOf({ base64 }: KeyView): string | undefined {
@@ -69,12 +69,20 @@ export function deleteKey(name: string, opened: KeyView): void {
 }
 
 function KeyForm({ name, before }: { name: string; before: KeyView | undefined }) {
-  const stored = (before && textOf(before)) ?? ''
+  const [stored, setStored] = useState((before && textOf(before)) ?? '')
   const [key, setKey] = useState(name)
   const [text, setText] = useState(stored)
   const [readStored] = useState(() => before && guardKey(name, before))
+  const fieldsOf = (view: KeyView | null | undefined) => (view ? { Value: textOf(view) ?? view.base64 } : null)
+  const withEdits = useEdits(fieldsOf(before), ({ Value }) => {
+    setStored(Value)
+    setText(Value)
+  })
   const run = async () => {
-    const isDone = await write(key, (await readStored?.()) ?? null, withEndingsOf(stored, text))
+    const edit = (view: KeyView | null) => withEdits(fieldsOf(view), { Value: withEndingsOf(stored, text) }).Value
+    const present = (await readStored?.(edit)) ?? null
+    if (present && edit(present) === fieldsOf(present)!.Value) return finish(unchanged)
+    const isDone = await write(key, present, edit(present))
     if (!isDone)
       throw before ? conflict('The key') : new Error('This key already exists. Choose another name, or open that key to change its value.')
     finish(`Saved ${key}`)

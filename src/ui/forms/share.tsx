@@ -10,12 +10,12 @@ import type { ShareResult, ShareRow } from '../../wire/sharing/shares.ts'
 import type { ServiceRow } from '../../wire/views/ui-views.ts'
 import { api, readEntry } from '../live/api.ts'
 import { useView } from '../live/views.ts'
-import { finish, Form, openDialog, openLoaded, openPreview, type Action } from '../parts/dialog.tsx'
+import { finish, Form, openDialog, openLoaded, openPreview, unchanged, type Action } from '../parts/dialog.tsx'
 import { DiffLines } from '../parts/diff-lines.tsx'
 import { Field, PeerField, Select, ServiceField } from '../parts/fields.tsx'
 import { Notice } from '../parts/status.tsx'
 import { date, isSame, nameText, words } from '../text.ts'
-import { guardRecord } from './conflict.ts'
+import { guardRecord, useEdits } from './conflict.ts'
 import { DetachedProxies } from './detached-proxies.tsx'
 import { dryRun } from './dry-run.ts'
 import { demandLocal, typedService } from './typed-names.ts'
@@ -47,10 +47,11 @@ async function preview(method: 'PUT' | 'DELETE', service: string, terms: object,
     ...planned,
     service,
     verb: method === 'PUT' ? 'Share' : 'Unshare',
-    save: () =>
-      save().then(({ IsStillOpen }) =>
-        finish(IsStillOpen ? `Saved, but the caller can still call ${service}` : `${method === 'PUT' ? 'Shared' : 'Unshared'} ${service}`),
-      ),
+    save: async () => {
+      const { IsStillOpen, Diff } = await save()
+      const done = Diff.length === 0 ? unchanged : `${method === 'PUT' ? 'Shared' : 'Unshared'} ${service}`
+      finish(IsStillOpen ? `${Diff.length === 0 ? unchanged : 'Saved'}, but the caller can still call ${service}` : done)
+    },
   }
 }
 
@@ -92,14 +93,16 @@ interface ShareFormProps {
   guests?: GuestView[] | undefined
 }
 
+const termsOf = (row: ShareRow | undefined) => ({
+  Paths: row?.Paths?.join(' ') ?? '',
+  Exceptions: row?.Except?.join(' ') ?? '',
+  Methods: row?.Methods?.join(' ') ?? '',
+  Rate: String(row?.RequestsPerSecond ?? ''),
+  Concurrency: String(row?.MaxConcurrentRequests ?? ''),
+})
+
 function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
-  const initial = {
-    paths: row?.Paths?.join(' ') ?? '',
-    except: row?.Except?.join(' ') ?? '',
-    methods: row?.Methods?.join(' ') ?? '',
-    rate: String(row?.RequestsPerSecond ?? ''),
-    concurrency: String(row?.MaxConcurrentRequests ?? ''),
-  }
+  const initial = termsOf(row)
   const [fields, setFields] = useState({
     ...given,
     ...initial,
@@ -111,6 +114,7 @@ function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
     ttl: renews ? '720h' : '',
   })
   const [readStored] = useState(() => row && guardShare(row))
+  const withEdits = useEdits(initial, loaded => setFields(now => ({ ...now, ...loaded })))
   const [previewed, setPreviewed] = useState<Previewed>()
   const peers = useView('peers').value
   const services = useView('services').value
@@ -126,29 +130,30 @@ function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
   const isApp = fields.url !== ''
   const isTls = /^https:/i.test(fields.url)
   const run = async () => {
-    const { service, peer, paths, except, methods, ttl, rate, concurrency } = fields
+    const { service, peer, ttl, Paths, Exceptions, Methods, Rate, Concurrency } = fields
     const caller = fields.caller || defaultCaller
     if (service !== given.service) demandLocal(service, 'Name a service of this cluster.')
     if (service !== given.service && !isApp) await demandKnown(service, services)
-    if (!/^\d*\.?\d+$/.test(rate || '0')) throw new Error(`"${rate}" is not a rate. Write a number of requests per second, such as 100.`)
-    if (!/^\d*$/.test(concurrency)) throw new Error(`"${concurrency}" is not a number of requests. Write a whole number, such as 20.`)
-    const isEdited = (name: keyof typeof initial) => fields[name] !== initial[name]
-    const stored = await readStored?.()
+    if (!/^\d*\.?\d+$/.test(Rate || '0')) throw new Error(`"${Rate}" is not a rate. Write a number of requests per second, such as 100.`)
+    if (!/^\d*$/.test(Concurrency)) throw new Error(`"${Concurrency}" is not a number of requests. Write a whole number, such as 20.`)
+    const edit = (present: ShareRow | undefined) => withEdits(termsOf(present), { Paths, Exceptions, Methods, Rate, Concurrency })
+    const stored = await readStored?.(edit)
+    const isEdited = (name: keyof typeof initial) => edit(stored)[name] !== termsOf(stored)[name]
     const leftS = extendsExpiry ? Math.max(0, Math.ceil((Date.parse(stored!.ExpiresAt) - Date.now()) / 1000) || 0) : 0
     const requests = {
-      Paths: isEdited('paths') ? words(paths) : stored?.Paths,
-      Methods: isEdited('methods') ? words(methods.toUpperCase()) : stored?.Methods,
-      Except: isEdited('except') ? words(except) : stored?.Except,
+      Paths: isEdited('Paths') ? words(Paths) : stored?.Paths,
+      Methods: isEdited('Methods') ? words(Methods.toUpperCase()) : stored?.Methods,
+      Except: isEdited('Exceptions') ? words(Exceptions) : stored?.Except,
       // Rules that the form cannot show are replaced only by paths or methods.
-      ReplaceRequests: row !== undefined && (row.Paths !== undefined || isEdited('paths') || isEdited('methods')),
+      ReplaceRequests: row !== undefined && (row.Paths !== undefined || isEdited('Paths') || isEdited('Methods')),
     }
     const terms = {
       Callers: [nameText(row ? { service: caller, peer } : typedService({ service: caller, peer }, peers))],
-      ...((isEdited('paths') || isEdited('except') || isEdited('methods')) && requests),
+      ...((isEdited('Paths') || isEdited('Exceptions') || isEdited('Methods')) && requests),
       ...(ttl === never ? { NeverExpires: true } : ttl && { TTL: `${ttl}${leftS}s` }),
       Limits: {
-        ...(isEdited('rate') && { RequestsPerSecond: Number(rate), RequestsMaxBurst: 0 }),
-        ...(isEdited('concurrency') && { MaxConcurrentRequests: Number(concurrency) }),
+        ...(isEdited('Rate') && { RequestsPerSecond: Number(Rate), RequestsMaxBurst: 0 }),
+        ...(isEdited('Concurrency') && { MaxConcurrentRequests: Number(Concurrency) }),
       },
     }
     const app = isApp
@@ -209,13 +214,13 @@ function ShareForm({ row, renews, guests, ...given }: ShareFormProps) {
         </>
       )}
       <div class="fields">
-        <Field label="Only these paths" placeholder="Such as /v1" {...bind('paths')} />
-        <Field label="Except these paths" placeholder="Such as /admin" {...bind('except')} />
-        <Field label="Only these methods" placeholder="Such as GET" {...bind('methods')} />
+        <Field label="Only these paths" placeholder="Such as /v1" {...bind('Paths')} />
+        <Field label="Except these paths" placeholder="Such as /admin" {...bind('Exceptions')} />
+        <Field label="Only these methods" placeholder="Such as GET" {...bind('Methods')} />
       </div>
       <div class="fields">
-        <Field label="Requests per second" trims placeholder="For each instance" {...bind('rate')} />
-        <Field label="Concurrent requests" trims placeholder="For each instance" {...bind('concurrency')} />
+        <Field label="Requests per second" trims placeholder="For each instance" {...bind('Rate')} />
+        <Field label="Concurrent requests" trims placeholder="For each instance" {...bind('Concurrency')} />
       </div>
       <Select
         label={extendsExpiry ? 'Extend by' : 'Expires after'}

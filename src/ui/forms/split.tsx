@@ -7,6 +7,7 @@ import { useView } from '../live/views.ts'
 import { openLoaded } from '../parts/dialog.tsx'
 import { Field, ListField, PartitionField, PeerField, ServiceField } from '../parts/fields.tsx'
 import { ChangeForm, toHttp, useGuardedEntry } from './change.tsx'
+import { useEdits } from './conflict.ts'
 import { ProtocolCheck } from './permissions.tsx'
 import { typedService } from './typed-names.ts'
 
@@ -20,7 +21,9 @@ export function editSplit(service: string, peer?: string): void {
 function SplitForm({ service, peer, before }: { service: string; peer: string | undefined; before: Splitter | null }) {
   const proposed: Splitter['Splits'] = [{ Weight: 90 }, { Weight: 10, Peer: peer }]
   // Weights are held as strings while the user types them.
-  const [shares, setShares] = useState((before?.Splits ?? proposed).map(each => ({ ...each, Weight: String(each.Weight) })))
+  const asTyped = (splits = proposed) => splits.map(each => ({ ...each, Weight: String(each.Weight) }))
+  const [shares, setShares] = useState(asTyped(before?.Splits))
+  const withEdits = useEdits<Pick<Splitter, 'Splits'>>(before && { Splits: before.Splits }, loaded => setShares(asTyped(loaded.Splits)))
   const [becomesHttp, setBecomesHttp] = useState(false)
   const Splits = shares.map(each => ({ ...each, Weight: Number(each.Weight) }))
   const total = Math.round(Splits.reduce((sum, each) => sum + each.Weight, 0) * 100) / 100
@@ -38,10 +41,11 @@ function SplitForm({ service, peer, before }: { service: string; peer: string | 
     const targets = Splits.map(withPeer).map(each => [each.Service || service, each.ServiceSubset, each.Peer, each.Partition].join('/'))
     if (new Set(targets).size < targets.length)
       throw new Error('Two shares have the same target. Choose another cluster, service or subset.')
-    const stored = await readStored()
+    const typed = { Splits: Splits.map(withPeer) }
+    const stored = await readStored(present => withEdits(present, typed))
     return [
       ...(becomesHttp ? [await toHttp(service)] : []),
-      { before: stored, after: { Kind: kind, Name: service, ...stored, Splits: Splits.map(withPeer) } },
+      { before: stored, after: { Kind: kind, Name: service, ...withEdits(stored, typed) } },
     ]
   }
   return (

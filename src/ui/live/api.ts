@@ -13,6 +13,9 @@ const timeoutMs = 60_000
 export const lastAccess = new State<AccessReport | undefined>(undefined)
 token.listeners.add(() => lastAccess.set(undefined))
 
+/** The warning in the response to the last write; empty if it had none. */
+export const lastNote = new State('')
+
 /** Sends a string body unchanged, and any other body as JSON. Unless the status is 2xx, throws an error with the agent's message. */
 export async function api<M extends Method, Path extends RequestPath<M>>(
   method: M,
@@ -35,7 +38,10 @@ export async function api<M extends Method, Path extends RequestPath<M>>(
   const foreign = foreignAnswer(response)
   if (foreign) throw new Error(foreign.text)
   if (!response.ok) throw new Refusal(text || `The agent refused the request with status ${response.status}.`, response)
-  if (method !== 'GET') announce(true)
+  if (method !== 'GET') {
+    announce(true)
+    lastNote.set(response.headers.get('X-Isthmus-Note') ?? '')
+  }
   const answer = (text === '' ? undefined : JSON.parse(text)) as { Access?: AccessReport } | null | undefined
   const header = response.headers.get('X-Isthmus-Access')
   const report = header ? (JSON.parse(header) as AccessReport) : method !== 'GET' && answer?.Access

@@ -1,7 +1,10 @@
-/** Shows the access report of the last change until it is dismissed. */
+/** Shows the access report of the last change. It stays on other pages only if the change is not enforced yet. */
 import { lastAccess } from '../live/api.ts'
 import { useValue } from '../live/state.ts'
+import { isRedirect } from '../route.ts'
 import { Notice } from './status.tsx'
+
+addEventListener('hashchange', ({ newURL }) => !isRedirect(newURL) && lastAccess.value?.IsEnforced && lastAccess.set(undefined))
 
 export function AccessNotice() {
   const report = useValue(lastAccess)

@@ -32,15 +32,24 @@ export function openLoaded(load: () => Promise<VNode>): void {
 
 const errorText = (error: unknown) => withFieldNames(messageOf(error), error instanceof Refusal ? error.commands : [])
 
-/** An error that a form shows together with a diff. */
+/** A way to go on after an error. With `resubmits`, the form is submitted again after `run`. */
+export interface Remedy extends Action {
+  resubmits?: boolean
+}
+
+/** An error that a form shows together with a diff, and with a button for each remedy. */
 export class FormError extends Error {
   readonly lines: string[]
+  readonly remedies: Remedy[]
 
-  constructor(text: string, lines: string[]) {
+  constructor(text: string, lines: string[], remedies: Remedy[] = []) {
     super(text)
     this.lines = lines
+    this.remedies = remedies
   }
 }
+
+export const unchanged = 'Nothing was changed'
 
 export function finish(text: string): void {
   closeDialog()
@@ -107,11 +116,12 @@ export function Form({
   const mayWrite = useMayWrite(needs)
   const form = useRef<HTMLFormElement>(null)
   useLayoutEffect(() => focusFirst(form.current!), [title])
-  const run = async (action: Action | undefined) => {
+  const run = async (action: Remedy | undefined) => {
     if (isBusy || !action || !mayWrite) return
     setState({ isBusy: true })
     try {
       await action.run()
+      if (action.resubmits) await submit?.run()
       setState({ isBusy: false })
     } catch (thrown) {
       setState({ isBusy: false, error: thrown })
@@ -134,6 +144,12 @@ export function Form({
       </div>
       <div class="form-foot" onClickCapture={ignoreDoubleClick}>
         {error !== undefined && <Notice tone="bad">{errorText(error)}</Notice>}
+        {error instanceof FormError &&
+          error.remedies.map(each => (
+            <button type="button" onClick={() => run(each)}>
+              {each.text}
+            </button>
+          ))}
         {!mayWrite && <Notice tone="info">Changes need the permission {needs}:write.</Notice>}
         {other && mayWrite && (
           <button type="button" class={other.isDangerous ? 'other danger' : 'other'} onClick={() => run(other)}>

@@ -5,7 +5,7 @@
 import dns from 'node:dns'
 import { syncBuiltinESMExports } from 'node:module'
 import { Server, Socket } from 'node:net'
-import { portsOf } from '../mesh/names/named-ports.ts'
+import { portsOf } from '../mesh/plan/named-ports.ts'
 import { names } from '../mesh/snapshot/resource-names.ts'
 import type { UpstreamName } from '../mesh/snapshot/snapshot.ts'
 import { memoryEndOf } from './memory-socket.ts'

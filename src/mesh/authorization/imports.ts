@@ -4,11 +4,8 @@
  */
 import { type AdviceText, commandLine, isthmus, withCommands } from '../../lib/text/advice.ts'
 import { hostService } from '../catalog/single-host.ts'
-import type { ServiceDefaults } from '../config/config-entry.ts'
 import { emptyImports, type ImportedService, type ImportedServices, type ImportException } from '../config/imported-services.ts'
-import { virtualPortsIn } from '../config/virtual-ports.ts'
-import { addressConflict, hostTables, portConflict } from '../names/host-ports.ts'
-import { coversService, hostText, serviceOfHost, servicePlaceholder, splitHost, type ImportedHost } from '../names/imported-hosts.ts'
+import { coversService, servicePlaceholder, splitHost, type ImportedHost } from '../names/imported-hosts.ts'
 import { isSameName, nameKey } from '../names/service-name.ts'
 import { type Calls, closes, type Revocation } from '../revocation/revocation.ts'
 
@@ -178,32 +175,4 @@ export function importedHosts(entries: readonly ImportedServices[]): ImportedHos
       return hosts.map(host => Object.assign(splitHost(filled(host)), { peer, service }))
     }),
   )
-}
-
-/** Describes the first host or address that would have two meanings. */
-export function hostConflict(entries: readonly ImportedServices[], defaults: readonly ServiceDefaults[]): string | undefined {
-  const hosts = importedHosts(entries)
-  const seen = new Map<string, ImportedHost[]>()
-  for (const each of hosts) {
-    const same = seen.get(each.host) ?? []
-    const other = same.find(earlier => earlier.port === each.port && (!each.service.endsWith('*') || patternsCollide(earlier, each)))
-    if (other)
-      return `the host ${hostText(each)} is listed for both ${other.service}@${other.peer} and ${each.service}@${each.peer}; remove one of them`
-    const problem = (each.port ?? same[0]?.port) === undefined ? undefined : portConflict(same, each)
-    if (problem !== undefined) return problem
-    seen.set(each.host, [...same, each])
-  }
-  for (const { name, destination } of defaults) {
-    for (const address of destination?.addresses ?? []) {
-      const found = serviceOfHost(hosts, address)
-      if (found)
-        return `the host ${address} would be both a Destination of service-defaults/${name} and a host in imported-services/${found.peer}; remove one of them`
-    }
-  }
-  return addressConflict([...hostTables(hosts).namedPorts, ...virtualPortsIn(defaults)])
-}
-
-/** True if two host patterns could lead one host to different services. Patterns of the same peer never do. */
-function patternsCollide(a: ImportedHost, b: ImportedHost): boolean {
-  return a.peer !== b.peer && (coversService(a.service, b.service.slice(0, -1)) || coversService(b.service, a.service.slice(0, -1)))
 }

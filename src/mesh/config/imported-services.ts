@@ -67,7 +67,7 @@ function normaliseItem({ name, callers, hosts, allowedOrigins }: ImportedService
   }
 }
 
-/** Validates a normalized entry in isolation. `hostConflict` in mesh/authorization/imports.ts looks for conflicts between hosts. */
+/** Validates a normalized entry in isolation. mesh/validation/host-conflicts.ts looks for conflicts between hosts. */
 export function checkImportedServices({ name: peer, services, allPeers = [], exceptions = [] }: ImportedServices): string | undefined {
   if (peer !== '*' && !peerNamePattern.test(peer)) return 'Name must be the name of a peer, or "*" for all peers without an entry'
   if (peer !== '*' && allPeers.length + exceptions.length > 0) return 'AllPeers and Exceptions belong in the entry whose Name is "*"'

@@ -1,9 +1,8 @@
 /** The `VirtualPorts` of `service-defaults`: the service that each port of `NAME.virtual.consul` leads to. */
 import * as z from 'zod'
-import { addressOfPorts, maxNamedPorts } from '../names/named-ports.ts'
-import { nameKey } from '../names/service-name.ts'
-import { hostOf } from '../plan/mesh-names.ts'
-import type { NamedPorts } from '../snapshot/snapshot.ts'
+
+/** The limit for one name, which also applies to an imported host. */
+export const maxNamedPorts = 16
 
 export const VirtualPort = z.object({ port: z.number().int().default(0), service: z.string().default('') })
 export type VirtualPort = z.infer<typeof VirtualPort>
@@ -16,14 +15,4 @@ export function* virtualPortProblems(ports: readonly VirtualPort[] = []): Iterab
     if (!/^[^\s*@?/]+$/.test(service))
       yield `VirtualPorts[${i}].Service must be the name of one service, without a peer; a service-resolver can redirect that name to a peer`
   }
-}
-
-/** Lists the names that have ports in these `service-defaults` entries. */
-export function virtualPortsIn(entries: readonly { name: string; virtualPorts?: VirtualPort[] | undefined }[]): NamedPorts[] {
-  return entries.flatMap(({ name, virtualPorts }) => {
-    if (!virtualPorts?.length) return []
-    const host = hostOf({ service: nameKey(name), peer: '' })
-    const ports = virtualPorts.map(({ port, service }) => ({ port, upstream: nameKey(service) })).sort((a, b) => a.port - b.port)
-    return { name: nameKey(name), host, addresses: [addressOfPorts(host)], ports }
-  })
 }

@@ -13,7 +13,7 @@ export interface ImportedHost {
   peer: string
   /** Service name in lower case. It ends in `*` if and only if `host` is a pattern. */
   service: string
-  /** Set if only this port of the host leads to the service. A proxy gets such hosts in another form (host-ports.ts). */
+  /** Set if only this port of the host leads to the service. A proxy gets such hosts in another form (mesh/plan/port-tables.ts). */
   port?: number
 }
 

@@ -26,7 +26,7 @@ export const names = {
   allCallable: '?all',
   /** Reserved name by which a sidecar with an HTTP proxy port subscribes to the `captured` resource. */
   captured: '?captured',
-  /** Reserved service name for an imported host with ports (mesh/names/host-ports.ts). */
+  /** Reserved service name for an imported host with ports (mesh/plan/port-tables.ts). */
   ports: (host: string) => `?ports=${host}`,
   isReserved: (name: string) => name.startsWith('?'),
   /** Name of the `intentions` resource with the sources of a called name that also apply at other services. */

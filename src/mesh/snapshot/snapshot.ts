@@ -37,7 +37,7 @@ const Consent = ImportedServices.pick({ name: true, services: true, allPeers: tr
     .optional(),
 })
 
-/** A name that leads to a service for each listed port, and refuses all other ports (mesh/names/named-ports.ts). */
+/** A name that leads to a service for each listed port, and refuses all other ports (mesh/plan/named-ports.ts). */
 const NamedPorts = z.object({
   /** The upstream name that `host` is parsed into. */
   name: z.string(),

@@ -1,7 +1,7 @@
 /** Handles the requests of one connection to the HTTP proxy port. Each is routed by its own host, because clients send all hosts over one connection. */
 import { toNodeSocket, type ClientSocket } from '../sockets/client-socket.ts'
 import { splitHostPort, type HostPort } from '../../lib/net/address.ts'
-import { keyAtPort } from '../../mesh/names/named-ports.ts'
+import { keyAtPort } from '../../mesh/plan/named-ports.ts'
 import { parseMeshName } from '../../mesh/plan/mesh-names.ts'
 import { names, type NameRefusal, type Self } from '../../mesh/snapshot/snapshot.ts'
 import { validHost, type RequestHead, type ResponseHead } from '../http1/head.ts'

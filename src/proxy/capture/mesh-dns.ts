@@ -5,7 +5,7 @@
 import { systemClock } from '../../lib/clock.ts'
 import { readResolvConf, type ResolvConf } from '../../lib/dial/resolv-conf.ts'
 import { domainOf, hostKey, isInDomain } from '../../mesh/names/imported-hosts.ts'
-import { portsOf } from '../../mesh/names/named-ports.ts'
+import { portsOf } from '../../mesh/plan/named-ports.ts'
 import type { NameResource } from '../../mesh/snapshot/snapshot.ts'
 import { isPlain, readQuery, type Query } from '../../wire/dns/query.ts'
 import { rcodes, rrTypes, type DnsRecord, type Rcode } from '../../wire/dns/records.ts'

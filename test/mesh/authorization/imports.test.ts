@@ -4,7 +4,8 @@ import { checkConfigEntry, normaliseConfigEntry } from '../../../src/mesh/valida
 import { parseConfigEntry } from '../../../src/mesh/config/config-entry.ts'
 import type { ImportedServices } from '../../../src/mesh/config/imported-services.ts'
 import { serviceOfHost } from '../../../src/mesh/names/imported-hosts.ts'
-import { hostConflict, importedHosts, importedOrigins, importsOfCaller, mayImport } from '../../../src/mesh/authorization/imports.ts'
+import { importedHosts, importedOrigins, importsOfCaller, mayImport } from '../../../src/mesh/authorization/imports.ts'
+import { hostConflict } from '../../../src/mesh/validation/host-conflicts.ts'
 import { withExceptions } from '../../../src/mesh/sharing/import-items.ts'
 import { keepRestrictions, restrictionNotes } from '../../../src/mesh/validation/restrictions.ts'
 
@@ -151,5 +152,9 @@ void t.test('a host with two meanings is refused', async t => {
   t.match(hostConflict([pattern('west', 'api'), pattern('north', 'api')], []), /api@west and api@north/, 'the same host')
   t.match(hostConflict([pattern('west', 'k*'), pattern('north', 'kafka*')], []), /listed for both/, 'overlapping patterns')
   t.equal(hostConflict([pattern('west', 'db*'), pattern('north', 'kafka*')], []), undefined, 'disjoint patterns')
-  t.match(hostConflict([pattern('west', '*')], [{ name: 'pay', addresses: ['Pay.x.example'] }]), /service-defaults\/pay/, 'a Destination')
+  t.match(
+    hostConflict([pattern('west', '*')], [{ name: 'pay', destination: { addresses: ['Pay.x.example'] } } as any]),
+    /service-defaults\/pay/,
+    'a Destination',
+  )
 })

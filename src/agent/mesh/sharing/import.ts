@@ -10,15 +10,8 @@ import { MeshError } from '../../../lib/errors.ts'
 import { type AdviceText, advised, commandsIn, isthmus, plainText, withCommands } from '../../../lib/text/advice.ts'
 import { visible } from '../../../lib/text/escaped-text.ts'
 import { listed } from '../../../lib/text/listed.ts'
-import {
-  coversCall,
-  exceptionsOf,
-  hostConflict,
-  importCommand,
-  importEntryOf,
-  mayImport,
-  reopenCommand,
-} from '../../../mesh/authorization/imports.ts'
+import { coversCall, exceptionsOf, importCommand, importEntryOf, mayImport, reopenCommand } from '../../../mesh/authorization/imports.ts'
+import { hostConflict } from '../../../mesh/validation/host-conflicts.ts'
 import { hostService } from '../../../mesh/catalog/single-host.ts'
 import {
   emptyImports,

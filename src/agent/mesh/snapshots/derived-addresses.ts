@@ -4,7 +4,7 @@
  * unavailable. It is reserved at its first use. A name whose hash is reserved for another name gets an address from the catalog's sequence.
  */
 import { hashText } from '../../../mesh/balance/hash.ts'
-import { isAddressOfPorts, portsOf } from '../../../mesh/names/named-ports.ts'
+import { isAddressOfPorts, portsOf } from '../../../mesh/plan/named-ports.ts'
 import { defaultPartition } from '../../../mesh/names/partition-name.ts'
 import { names, type UpstreamName } from '../../../mesh/snapshot/snapshot.ts'
 import { nameKey } from '../../../mesh/names/service-name.ts'

@@ -3,7 +3,7 @@
  * the order of those changes does not matter.
  */
 import { MeshError, multiError } from '../../../../lib/errors.ts'
-import { hostConflict } from '../../../../mesh/authorization/imports.ts'
+import { hostConflict } from '../../../../mesh/validation/host-conflicts.ts'
 import type { ConfigEntry, ConfigEntryKind, EntryOf } from '../../../../mesh/config/config-entry.ts'
 import { providersOf, type ServiceIntentions } from '../../../../mesh/config/intention-entry.ts'
 import { isHttpLike, protocolOf } from '../../../../mesh/config/protocol.ts'

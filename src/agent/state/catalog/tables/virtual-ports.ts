@@ -4,7 +4,7 @@
  */
 import { isSameJson } from '../../../../lib/collections/same-json.ts'
 import type { ServiceDefaults } from '../../../../mesh/config/config-entry.ts'
-import { virtualPortsIn } from '../../../../mesh/config/virtual-ports.ts'
+import { virtualPortsIn } from '../../../../mesh/plan/port-tables.ts'
 import type { NamedPorts } from '../../../../mesh/snapshot/snapshot.ts'
 import type { Reading, Topics } from './topics.ts'
 

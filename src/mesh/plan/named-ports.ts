@@ -5,9 +5,8 @@
 import { hashText } from '../balance/hash.ts'
 import { names } from '../snapshot/resource-names.ts'
 import type { NamedPorts, NameRefusal } from '../snapshot/snapshot.ts'
-import { shown } from './service-name.ts'
+import { shown } from '../names/service-name.ts'
 
-export const maxNamedPorts = 16
 const addressPrefix = '251.'
 
 type Place = { namedPorts?: readonly NamedPorts[] | undefined } | undefined

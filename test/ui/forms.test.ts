@@ -506,7 +506,6 @@ t.test('the forms for partners and config entries', { skip }, async t => {
     },
   ]
   for (const each of overlaps) await t.test(`two edits of ${each.name}`, t => runOverlap(t, page, each))
-  await west.api('DELETE', '/v1/isthmus/shares', { Services: ['api'], Callers: ['web@east'] })
 
   await t.test("an edit of a group's share says that it leaves the group, and a double click saves nothing", async t => {
     await exportTo({ SamenessGroup: 'regions' })

@@ -66,7 +66,7 @@ const harmless: Paths = {
 const common = 'kind name createIndex modifyIndex status.conditions meta config'
 
 const otherKeys = {
-  loosening: 'isthmus-audit',
+  loosening: 'isthmus-audit isthmus-any-audience',
   notInConfigEntries: `isthmus-restart isthmus-sidecars-token isthmus-follows-file isthmus_wan_bind_address isthmus_wan_bind_port isthmus_hold_port isthmus_source_address
     isthmus_dedicated isthmus_http_proxy_port isthmus_terminate_http isthmus-served-elsewhere isthmus_both_loopbacks
     isthmus_allowed_origins isthmus_app_url isthmus_app_ca isthmus_app_server_name

@@ -15,6 +15,7 @@ export type Records = ReadonlyMap<string, { value: Uint8Array }>
 /** Maps the digest of each credential's key to the digest of its identity. */
 export type Credentials = Record<string, string>
 
+// oxlint-disable-next-line typescript/no-unnecessary-type-parameters -- the key decides the record's type
 export function recordAt<T>(records: Records, key: string): T | undefined {
   const record = records.get(key)
   return record && (parseRecord(record.value) as T)

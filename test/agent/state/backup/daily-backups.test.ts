@@ -13,7 +13,7 @@ t.test('seven days are kept, and no file of another cluster is touched', async t
   const directory = join(t.testdir({ backups: Object.fromEntries(foreign.map(name => [name, ''])) }), 'backups')
   const clock = new FakeClock(Date.UTC(2026, 0, 1))
   let unfinishedRestore: { startedMs: number } | undefined
-  const status = async () => ({ unfinishedRestore, partialRestore: undefined, isBackupPartial: false })
+  const status = async () => ({ unfinishedRestore, partialRestore: undefined, isBackupPartial: false, rollbacks: [] })
   const backup = { scheduleFailure: undefined, status, save: async () => ({ archive: Readable.from(['state']), revision: 1 }) }
   let version = 1
   const running = keepDailyBackups({

@@ -256,7 +256,7 @@ async function simulate(seed: number, endpoints: string[] | undefined, counts: R
       ended = ended
         .union(lost)
         .union(before.credentials)
-        .union(action === 'guest' ? certificatesIn(before) : new Set())
+        .union(action === 'guest' ? certificatesIn(before) : new Set<string>())
         .difference(working)
     }
   } finally {

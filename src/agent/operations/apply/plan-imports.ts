@@ -5,6 +5,7 @@ import { hostService } from '../../../mesh/catalog/single-host.ts'
 import { type Applied, importTargets } from '../../../mesh/apply/applied-files.ts'
 import { portCaller } from '../../../mesh/apply/history.ts'
 import { closedWithoutWithdrawal, hasImportTerms, importHistory, recordedCallers, storedImport } from '../../../mesh/apply/open-items.ts'
+import { splitHost } from '../../../mesh/names/imported-hosts.ts'
 import { isReplacedHost } from '../../../mesh/sharing/import-items.ts'
 import type { Draft } from './draft.ts'
 import { reportClosedImport } from './found-events.ts'
@@ -27,10 +28,21 @@ export function planImports(draft: Draft): void {
     if (!hasPort || remove.callers.length + remove.hosts.length > 0)
       draft.add(subject, file, { kind: 'unimport', target, isListed: false, edit })
   }
-  for (const item of listed.imports.values()) planImport(draft, item)
+  // A host must not leave the mesh while its ports change, so it gets the new ports before it loses the former ones.
+  const withPorts = new Set([...listedHosts].map(splitHost).flatMap(({ host, port }) => (port === undefined ? [] : host)))
+  const leavesLast = (host: string) => !listedHosts.has(host) && splitHost(host).port !== undefined && withPorts.has(splitHost(host).host)
+  const items = Array.from(listed.imports.values(), item => ({ item, former: applied.imports[item.target]?.terms.hosts ?? [] }))
+  const replacesHost = ({ item, former }: (typeof items)[number]) => Number(former.some(each => isReplacedHost(each, item.terms.hosts)))
+  for (const { item } of items.sort((a, b) => replacesHost(b) - replacesHost(a))) planImport(draft, item, leavesLast)
+  for (const { item, former } of items) {
+    const { target, file } = item
+    const edit = { remove: { callers: [], hosts: former.filter(leavesLast) } }
+    if (edit.remove.hosts.length > 0)
+      draft.add(`The withdrawal of a port of ${target}`, file, { kind: 'unimport', target, isListed: true, edit })
+  }
 }
 
-function planImport(draft: Draft, item: ImportItem): void {
+function planImport(draft: Draft, item: ImportItem, leavesLast: (host: string) => boolean): void {
   const { applied, open, situation } = draft
   const { node } = situation
   const { target, file, terms } = item
@@ -42,7 +54,7 @@ function planImport(draft: Draft, item: ImportItem): void {
   const ended = endedCallers(draft, item, wanted)
   const hasEnded = terms.listen ? ended.includes(hostService) : ended.length === wanted.length
   const changesList = !hasEnded && former !== undefined && former.isForAllPeers !== terms.isForAllPeers
-  const needs = withdrawParts(draft, item, changesList)
+  const needs = withdrawParts(draft, item, changesList, leavesLast)
 
   const callers = terms.callers.filter(each => !ended.includes(each))
   const opening = wanted.filter(each => !ended.includes(each) && !isOpen(draft, item, each))
@@ -89,7 +101,12 @@ function reportLeaving(draft: Draft, target: string, callers: readonly string[])
 }
 
 /** Withdraws what has left a listed import. Returns the steps that must succeed before the rest is stored. */
-function withdrawParts(draft: Draft, { target, file, terms }: ImportItem, changesList: boolean): Step[] {
+function withdrawParts(
+  draft: Draft,
+  { target, file, terms }: ImportItem,
+  changesList: boolean,
+  leavesLast: (host: string) => boolean,
+): Step[] {
   const { applied, open } = draft
   const subject = `The withdrawal of a part of the import of ${target}`
   const needs: Step[] = []
@@ -105,7 +122,7 @@ function withdrawParts(draft: Draft, { target, file, terms }: ImportItem, change
   const kept = changesList ? [] : [...terms.callers, ...(terms.listen ? [hostService] : [])]
   const remove = {
     callers: former.callers.filter(each => !kept.includes(each)),
-    hosts: former.hosts.filter(each => !terms.hosts.includes(each) && !isReplacedHost(each, terms.hosts)),
+    hosts: former.hosts.filter(each => !terms.hosts.includes(each) && !isReplacedHost(each, terms.hosts) && !leavesLast(each)),
   }
   // The origins of a port belong to the port, and not to the import.
   const losesOrigins = !former.listen && former.origins.length > 0 && (changesList || terms.listen !== undefined)

@@ -32,11 +32,17 @@ export function drainableServices(peer: string, tables: Tables): string[] {
   return names.filter(name => tables.connectInstances(name, peer).value.length > 0)
 }
 
-/** Lists the other local services that answer a name by its routes, splits and redirects. Failover targets are where a drain sends calls. */
-export function answeringServices(service: string, { tables, ...place }: Cluster): string[] {
-  const compiled = readChain(tables, { service, ...place }).value
-  const routes = compiled.ok ? routesOf(service, compiled.chain).filter(each => !each.isFailover) : []
-  return [...new Set(routes.map(each => nameKey(each.target)))].filter(each => each !== '' && each !== nameKey(service))
+/**
+ * Lists the other local services that answer a name by its ports, routes, splits and redirects. Failover targets are where a drain sends
+ * calls.
+ */
+export function answeringServices(name: string, { tables, ...place }: Cluster): string[] {
+  const ofPorts = tables.configEntry('service-defaults', name).value?.virtualPorts?.map(each => each.service) ?? []
+  const targets = [name, ...ofPorts].flatMap(service => {
+    const compiled = readChain(tables, { service, ...place }).value
+    return compiled.ok ? routesOf(service, compiled.chain).flatMap(each => (each.isFailover ? [] : each.target)) : []
+  })
+  return [...new Set([...ofPorts, ...targets].map(nameKey))].filter(each => each !== '' && each !== nameKey(name))
 }
 
 export function effectsOf(scope: DrainScope, cluster: Cluster): DrainedService[] {

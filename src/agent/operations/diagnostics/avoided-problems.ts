@@ -9,8 +9,10 @@ const planned: readonly string[] = ['drained', 'stopping', 'returning'] satisfie
 
 /** `between` names the calls, as in "from web to api". */
 export function* ofAvoided({ avoided = [], failovers = [] }: UpstreamTraffic, between: string): Generator<Found> {
-  const instead = failovers.length > 0 ? `, and go to ${failovers.join(', ')}` : ''
-  for (const { target, peer, cause, nextTrialSeconds } of avoided.filter(each => each.endpoint === undefined)) {
+  const left = avoided.filter(each => each.endpoint === undefined)
+  const used = failovers.filter(name => !left.some(each => each.target === name))
+  const instead = used.length > 0 ? `, and go to ${used.join(', ')}` : ''
+  for (const { target, peer, cause, nextTrialSeconds } of left) {
     const text = `Calls ${between} have left ${target} (${avoidanceText(cause, nextTrialSeconds)})${instead}.`
     const advice = peer === '' ? 'Look at the app and at what it calls.' : `Tell the operator of ${peer}.`
     if (planned.includes(cause)) yield { kind: 'upstream-failover', peer, text, advice: 'The calls return after the maintenance.' }

@@ -85,6 +85,16 @@ if (enterNetwork()) {
     t.match(await output('status'), /git\.west\.example:22.*git\.virtual\.consul:22 +db/s)
   })
 
+  t.test("a write names a port's unknown service, and a drain the services of all ports", async t => {
+    const { headers } = await write({
+      Kind: 'service-defaults',
+      Name: 'typo',
+      VirtualPorts: [...VirtualPorts, { Port: 1, Service: 'apii' }],
+    })
+    t.equal(headers['x-isthmus-note'], 'port 1 leads to apii, which has no instance in the mesh')
+    t.match((await east.cli('drain', 'git', '--dry-run')).stdout, 'routed to api, db')
+  })
+
   t.test("revoking one port's service leaves the other", async t => {
     await east.cli('unimport', 'db@west')
     t.match(await captured('git.west.example', 22), 'ECONNRESET', 'its port is refused')

@@ -7,7 +7,7 @@ import { MeshError } from '../../lib/errors.ts'
 import { importListsOf, mayImport } from '../authorization/imports.ts'
 import { hostService } from '../catalog/single-host.ts'
 import { emptyImports, type ImportedService, type ImportedServices } from '../config/imported-services.ts'
-import { storedHost } from '../names/imported-hosts.ts'
+import { splitHost, storedHost } from '../names/imported-hosts.ts'
 import { isSameName } from '../names/service-name.ts'
 import {
   coveringImports,
@@ -90,13 +90,20 @@ export function demandListed(entries: readonly ImportedServices[], withdrawal: W
   const [missing] = [
     ...services.filter(name => !listedServices.some(each => isSameName(each, name))).map(name => `service ${name}`),
     ...callers.filter(name => !hasCaller(name)).map(name => `such caller ${name}`),
-    ...hosts.filter(host => !own.some(item => item.hosts?.includes(storedHost(host)))).map(host => `such host ${host}`),
+    ...hosts
+      .filter(host => !own.some(item => item.hosts?.includes(storedHost(host))))
+      .map(host => `such host ${host}${portsHint(own, host)}`),
   ]
   if (missing)
     throw new MeshError(
       'bad-request',
       advised`The imports of ${peer} list no ${missing}, so nothing was withdrawn there, and a wildcard may still allow it; "${isthmus`import`}" lists them`,
     )
+}
+
+function portsHint(items: readonly ImportedService[], host: string): string {
+  const withPorts = items.flatMap(item => item.hosts ?? []).filter(each => splitHost(each).host === splitHost(storedHost(host)).host)
+  return withPorts.length === 0 ? '' : `, only ${withPorts.join(', ')}`
 }
 
 /** Returns the named items of the peer's own entry, and the imports from all peers that cover the services. */

@@ -123,7 +123,7 @@ function hostProblem(text: string, service: string): string | undefined {
     return 'cannot have a port together with a pattern; name one host and one service'
   const domain = isPattern ? host.slice(servicePlaceholder.length) : host
   if (/[{}*]/.test(domain)) return 'is not a valid pattern: {service} must be the whole first label, as in {service}.west.example'
-  if (addressPattern.test(domain)) return 'is an IP address; give a host name'
+  if (!domain.includes('/') && addressPattern.test(domain)) return 'is an IP address; give a host name'
   if (!hostPattern.test(domain)) return 'is not a host name; write HOST or HOST:PORT, without a scheme, a path or a range of ports'
   if (/(?:^|\.)(?:consul|localhost)$/.test(domain)) return 'is in a reserved domain (consul, localhost); choose another domain'
   if (!isPattern) return service.endsWith('*') ? `cannot name all of ${service}; use a pattern such as {service}.${host}` : undefined

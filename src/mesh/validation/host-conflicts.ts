@@ -40,12 +40,10 @@ function patternsCollide(a: ImportedHost, b: ImportedHost): boolean {
 function portConflict(earlier: readonly ImportedHost[], added: ImportedHost): string | undefined {
   const [first] = earlier
   if (first === undefined) return undefined
-  const [whole, part] = first.port === undefined ? [first, added] : [added, first]
-  if (whole.port === undefined)
-    return (
-      `the host ${whole.host} cannot lead to ${shown(whole)} at every port, and to ${shown(part)} at port ${part.port}; ` +
-      `give it a port for ${shown(whole)}, as in: isthmus import ${shown(whole)} --host ${whole.host}:PORT`
-    )
+  if (added.port === undefined)
+    return `the host ${added.host} cannot lead to ${shown(added)} at every port, because ${hostText(first)} is listed; write ${added.host}:PORT, or first remove its ports`
+  if (first.port === undefined)
+    return `the host ${first.host} leads to ${shown(first)} at every port; first import ${shown(first)} with the host ${first.host}:PORT, which replaces that`
   if (first.peer !== added.peer)
     return `the ports of ${added.host} must lead to one peer, because browsers send its cookies to all of them; ${hostText(first)} leads to ${first.peer}`
   return earlier.length < maxNamedPorts ? undefined : `the host ${added.host} may have at most ${maxNamedPorts} ports`

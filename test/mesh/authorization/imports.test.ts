@@ -137,7 +137,7 @@ void t.test('hosts that could capture other traffic are refused', async t => {
     ['api', '::1', /IP address/],
     ['api', 'api.virtual.consul', /reserved/],
     ['api', 'localhost', /reserved/],
-    ['api', 'api.example:443', /without a scheme, port or path/],
+    ['api', 'https://api.example:443', /without a scheme/],
     ['a.b', '{service}.west.example', /one DNS label/],
   ]
   for (const [Name, host, problem] of cases) t.match(checkConfigEntry(entry('west', { Name, Hosts: [host] })), problem, host)

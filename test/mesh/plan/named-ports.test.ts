@@ -29,7 +29,7 @@ t.test('a host and a port have one meaning', async t => {
     { x: ['h.example'], y: ['h.example:2'] },
     { y: ['h.example:2'], x: ['h.example'] },
   ])
-    t.match(conflict(entry('a', hosts)), 'isthmus import x@a --host h.example:PORT', 'a mixture is refused')
+    t.match(conflict(entry('a', hosts)), /x@a at every port.*h\.example:PORT/, 'a mixture is refused')
   t.match(conflict(entry('a', { x: ['h.example:1'] }), entry('b', { y: ['h.example:2'] })), 'must lead to one peer')
   t.equal(conflict(entry('a', { x: many(16) })), undefined, 'sixteen ports are accepted')
   t.match(conflict(entry('a', { x: many(17) })), 'at most 16 ports')

@@ -29,6 +29,9 @@ import { subsetEndpoints } from '../../../../state/catalog/endpoints.ts'
 import { listed } from '../../../../../lib/text/listed.ts'
 import type { CheckServiceNode } from '../../../../../mesh/catalog/service.ts'
 import { ignoresVirtualPorts } from '../../../../mesh/traffic/ignored-ports.ts'
+import { chainKinds } from '../../../../../mesh/routing/routed-names.ts'
+import { SnapshotBuilder } from '../../../../mesh/snapshots/snapshot-builder.ts'
+import { refusalOf } from '../../../../mesh/snapshots/subscribed-names.ts'
 import { mayRead } from '../../../../mesh/traffic/traffic-rows.ts'
 
 interface Source {
@@ -77,6 +80,7 @@ export function warningsForWrite({ entry, stored, isInBatch, groups = [], expose
     ...(exposesOwnPortOnly ? ['without mesh:write, an exposed path applies only where LocalPathPort is the port of the app'] : []),
     ...hostSourceNotes(entry, source),
     ...ignoredPortNotes(entry, source),
+    ...unknownPortNotes(entry, source),
     ...unknownPeerNotes(
       withoutOwnName(entry, datacenter, membership),
       () => (source.hidesPeers ? undefined : tables.peerings().value.map(each => each.name)),
@@ -148,6 +152,15 @@ function ignoredPortNotes(entry: ConfigEntry, { tables, visible, reports }: Sour
   const callers = [...tables.services().value.keys()].filter(name => visible.connectInstances(name).value.some(ignores))
   if (callers.length === 0) return []
   return [`an Envoy or a sidecar of 0.6.0 ignores VirtualPorts, so for ${listed(callers)}, every port of the name leads to ${entry.name}`]
+}
+
+function unknownPortNotes(entry: ConfigEntry, { tables, mayReadInstances = () => true }: Source): string[] {
+  const isUnknown = (service: string) =>
+    mayReadInstances({ service, peer: '' }) &&
+    refusalOf({ service, peer: '' }, false, new SnapshotBuilder(), { tables }) !== undefined &&
+    !chainKinds.some(kind => tables.configEntry(kind, service).value)
+  const unknown = entry.kind === 'service-defaults' ? (entry.virtualPorts ?? []).filter(each => isUnknown(each.service)) : []
+  return unknown.map(({ port, service }) => `port ${port} leads to ${service}, which has no instance in the mesh`)
 }
 
 function furtherPortNotes(entry: ConfigEntry, tables: Tables, visible: Source['visible']): string[] {

@@ -38,7 +38,7 @@ export interface Settings {
   /** Set if the agent has the URL of that webhook, in its `hookFile`. */
   notify?: true | undefined
   heartbeat?: true | undefined
-  /** Set with `--dns`. Without root, the host only answers queries at this port, and is not `isHostWide`. */
+  /** Set with `--dns`. Without root or an external keeper, the host only answers queries at this port, and is not `isHostWide`. */
   dns?: { port: number; isHostWide: boolean } | undefined
   /** Digests of the invitations that `up` has accepted. */
   accepted: string[]

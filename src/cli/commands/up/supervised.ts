@@ -38,7 +38,7 @@ export abstract class Supervised extends UserRunner implements Runner {
   /** A supervisor that cannot be asked applies `--dns` only at its start. */
   async keepNames(isWanted: boolean): Promise<void> {
     if (this.supervisorHasRoot !== undefined) await askControl(this.host, { action: 'names', isWanted })
-    else if (isWanted !== this.#keptNames)
+    else if (this.hasRoot && isWanted !== this.#keptNames)
       throw new UserError('The running supervisor cannot change --dns. Run "isthmus down", and then "isthmus up --foreground".')
   }
 

@@ -152,7 +152,7 @@ async function removeNewHost({ host, runner, warn }: Up<Flags>, cause: unknown):
   const notes = await undoJoin(host)
   await runner.stop()
   runner.uninstall()
-  if (host.settings.dns?.isHostWide) endNames(host.directory, 'remove', warn)
+  if (runner.hasRoot && host.settings.dns?.isHostWide) endNames(host.directory, 'remove', warn)
   host.remove()
   return new UserError([messageOf(cause), 'Nothing was installed.', ...notes].join('\n'), 1, { cause })
 }

@@ -20,14 +20,17 @@ const usualPort = 8600
 const waitMs = { withFlag: 30_000, without: 10_000 } as const
 
 export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
-  const { host, runner, flags, former } = up
+  const { host, runner, flags, former, context } = up
   const isWanted = flags.dns ?? former.dns !== undefined
-  const isHostWide = isWanted && runner.hasRoot
+  const runsKeeper = isWanted && runner.hasRoot
+  // Another container of this network namespace can run `isthmus keep-names`, so that no process of this host needs root.
+  const hasExternalKeeper = !runner.hasRoot && context.env['ISTHMUS_NAMES_KEEPER'] === 'external'
+  const isHostWide = runsKeeper || (isWanted && hasExternalKeeper)
   // Stored settings must not stop a host, whose ports still work.
   const complain = (error: unknown) => (flags.dns ? up.fail(error) : up.warn(error))
   if (isWanted && process.platform !== 'linux')
     throw new UserError('--dns needs Linux. To look a port up, run: isthmus resolve SERVICE@PEER')
-  if (isHostWide) {
+  if (runsKeeper) {
     runner.demandRootProgram()
     try {
       checkMachine(host)
@@ -41,13 +44,16 @@ export async function dnsStep(up: Up<{ dns?: boolean }>): Promise<Phases> {
   host.settings.dns = isWanted ? { port: keptPort ?? (await freePort(host, former.dns?.port)), isHostWide } : undefined
   const activate = async (): Promise<Report> => {
     const isUpgrade = former.applied?.program !== host.settings.applied?.program
-    await runner.keepNames(isHostWide, isUpgrade)
+    await runner.keepNames(runsKeeper, isUpgrade)
     if (!isHostWide && runner.hasRoot && hasNames(host.directory, former)) removeNames(up)
     if (!isWanted) return {}
     let failure: string | undefined
     await poll(async () => (failure = await whyNamesFail(host)) === undefined, flags.dns ? waitMs.withFlag : waitMs.without)
     if (failure === undefined) return { lines: flags.dns ? successLines(host) : [] }
-    return complain(new UserError(`The names of --dns do not work: ${failure}. For more, read ${runner.logPlace('dns', 'sidecars')}`)) ?? {}
+    const advice = hasExternalKeeper
+      ? `Check that "isthmus keep-names ${host.directory}" runs as root, with this network namespace and this ${hostsPath}, and read its output.`
+      : `For more, read ${runner.logPlace('dns', 'sidecars')}`
+    return complain(new UserError(`The names of --dns do not work: ${failure}. ${advice}`)) ?? {}
   }
   return { activate }
 }

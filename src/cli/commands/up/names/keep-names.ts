@@ -1,4 +1,4 @@
-/** `isthmus keep-names`: the command of the root unit of `up --dns`. Users do not run it, so the help omits it. */
+/** `isthmus keep-names`: the root process of `up --dns`. Only its unit and examples/compose/names.yaml run it, so the help omits it. */
 import type { Command } from 'commander'
 import type { CliContext } from '../../../context.ts'
 import { untilSignal } from '../../../process/running.ts'

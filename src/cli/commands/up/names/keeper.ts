@@ -50,10 +50,10 @@ export function otherOwner(directory: string): string | undefined {
   return owner !== undefined && owner !== directory && existsSync(join(owner, 'host.json')) ? owner : undefined
 }
 
-/** True if the host has names, or if an interrupted `--no-dns` has left them behind. */
+/** True if the host has names, or if an interrupted `--no-dns` has left them behind. False without root, which cannot change them. */
 export function hasNames(directory: string, { dns }: Pick<Settings, 'dns'>): boolean {
-  if (dns?.isHostWide) return true
-  return process.getuid?.() === 0 && existsSync(hostsPath) && parseHosts(readHosts()).owner === directory
+  if (process.getuid?.() !== 0) return false
+  return dns?.isHostWide === true || (existsSync(hostsPath) && parseHosts(readHosts()).owner === directory)
 }
 
 /** `change` gets the names of the present block, and returns undefined to remove it. */

@@ -10,7 +10,7 @@ RUN node scripts/build.js --package && node scripts/release/npm-sbom.js && npm p
 RUN tar -c dist/bin package-lock.json deploy | sha256sum >/build-digest
 
 FROM ${BASE}
-RUN apt-get update && apt-get install -y --no-install-recommends nftables && rm -rf /var/lib/apt/lists/*
+RUN apt-get update && apt-get install -y --no-install-recommends iproute2 nftables && rm -rf /var/lib/apt/lists/*
 # Podman's cache ignores the contents of a mount, and would otherwise install the previous build.
 COPY --from=build /build-digest /opt/isthmus/
 RUN --mount=from=build,source=/source,target=/source sh /source/deploy/install.sh /source

@@ -1,11 +1,11 @@
 #!/bin/bash
-# Builds deploy/Dockerfile, runs each file of examples/compose, and re-creates their containers. Needs root, podman and podman-compose 1.3.
+# Builds deploy/Dockerfile, runs each file of examples/compose, and re-creates their containers. Needs root, podman and podman-compose 1.6.
 # The arguments go to `podman build`, such as --build-arg BASE=IMAGE. The containers run inside a network namespace of this script.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/..")
 if [ "${1:-}" != --built ]; then
-  { echo 1.3 && podman-compose version --short 2>/dev/null | tail -1; } | sort -CV ||
-    { echo 'The examples need podman-compose 1.3 or newer. Install it with: pipx install podman-compose' && exit 1; }
+  { echo 1.6 && podman-compose version --short 2>/dev/null | tail -1; } | sort -CV ||
+    { echo 'The examples need podman-compose 1.6 or newer. Install it with: pipx install podman-compose' && exit 1; }
   podman build --network host -t localhost/isthmus -f "$root/deploy/Dockerfile" --ignorefile "$root/deploy/Dockerfile.dockerignore" "$@" "$root"
   exec unshare --net bash "$0" --built
 fi

@@ -19,7 +19,7 @@ const needs = {
   debian: ['test -x .build/debian/lib/systemd/systemd', `a Debian root (${debootstrap})`],
   sysroot: ['ls "$TOOLCHAIN"/*/sysroot', 'the --toolchain of npm run release'],
   busybox: ['command -v busybox && ! ldd "$(command -v busybox)"', 'busybox-static'],
-  podman: ['command -v podman && command -v podman-compose', 'podman and podman-compose'],
+  podman: ['command -v podman && command -v podman-compose', 'podman and podman-compose 1.6'],
   consul: ['command -v "${CONSUL_BIN:?}"', 'CONSUL_BIN'],
   lintian: ['command -v lintian', 'lintian'],
   actionlint: ['command -v actionlint', 'actionlint'],

@@ -1,7 +1,7 @@
 /**
- * Collects the imported hosts and the names with ports that a sidecar resolves. In a pod, the name of a local Kubernetes Service takes precedence
- * over an imported host pattern, even if the Service has no ready pod. Two clusters often have the same pod host names, and calls to a
- * local broker that restarts must not go to the peer's broker. A Service of the type ExternalName becomes an alias of the mesh name or
+ * Collects the imported hosts and the names with ports that a sidecar resolves. In a pod, the name of a local Kubernetes Service takes
+ * precedence over an imported host pattern, even if the Service has no ready pod. Two clusters often have the same pod host names, and calls
+ * to a local broker that restarts must not go to the peer's broker. A Service of the type ExternalName becomes an alias of the mesh name or
  * imported host that it points to.
  */
 import { domainOf, serviceOfHost, type ImportedHost } from '../../../mesh/names/imported-hosts.ts'

@@ -37,7 +37,7 @@ interface Answer {
   name: UpstreamName
   port: LocalPort | undefined
   /** The line that the text format prints; for a name with ports, one line for each. */
-  text: string
+  text: string | string[]
   /** Set if the answer needed the server's description of the service. */
   details?: ResolvedName
   /** The service's name, on a host with `up --dns`. */
@@ -58,7 +58,7 @@ async function print(call: AgentCall<{ format: string }>): Promise<void> {
   demandOwnAgent(client, 'isthmus resolve')
   const { name, port, host = '', text, details } = await answer(nameKey(args[0]!), call)
   if (format === 'pretty') {
-    say(context, text.split('\n').map(visible).join('\n'))
+    say(context, [text].flat().map(visible).join('\n'))
     if (port && port.caller !== hostService && !details && !host)
       printNotes(context, [`this port makes its calls as ${visible(port.caller)}`])
     return
@@ -124,7 +124,7 @@ async function serviceNamed(at: HostPort, ports: readonly LocalPort[], call: Age
   const { host } = at
   const found = await describeHost(call.client, host)
   if (found === undefined) throw new UserError(`${host} is neither a name nor a virtual address of a service. ${usage}`)
-  if (found.Ports && at.port === 0) return { name: nameOf(found), port: undefined, text: portLines(found).join('\n'), details: found }
+  if (found.Ports && at.port === 0) return { name: nameOf(found), port: undefined, text: portLines(found), details: found }
   const details = found.Ports ? (await describeHost(call.client, hostOf(nameAtPort(found, at.port))))! : found
   const name = nameOf(details)
   const port = portTo(name, ports)

@@ -165,7 +165,7 @@ export const aclPolicyRoutes: Route[] = [
     body: AclPolicy,
     needs: writesAcl,
     takes: ['cas', 'strict'],
-    what: 'updates a policy; ?cas= only if its index is unchanged, else status 409; ?strict refuses new unknown words in its rules',
+    what: 'updates a policy; ?cas= only if its index is unchanged; ?strict refuses new unknown words',
     handler: updatePolicy,
   }),
   route('DELETE', '/v1/acl/policy/*', {

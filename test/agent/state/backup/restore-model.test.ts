@@ -36,6 +36,11 @@ const clusters = ['1', '2', '3'].map(digit => `${digit.repeat(8)}-1111-1111-1111
 const certificates = ['one', 'two', 'three'].map(name => issue(name).cert)
 const opening = 'partition guest connect connect connect share share write share token save'.split(' ')
 const frequent = 'connect connect connect guest share share share unshare delete offboard save restore restoreDeleted'.split(' ')
+/** Sequences about one name, service and caller, which random steps rarely make: a name changes hands, or a guest its certificate. */
+const stories = [
+  'connect share import save unshare|unimport|lose offboard|delete connect connect share import|token restore|restoreDeleted',
+  'offboard guest save guest guest restore|restoreDeleted',
+]
 const requests = { read: requestFacts('GET', '/v1', []), administer: requestFacts('POST', '/admin', []) }
 
 async function startHost(endpoints: string[] | undefined) {
@@ -141,10 +146,16 @@ async function simulate(seed: number, endpoints: string[] | undefined, counts: R
   }
   await setUp('default')
 
+  /** The remaining steps of a story, which all concern `subject`. */
+  let planned: string[] = []
+  let subject = ['', '', '']
+
   try {
     for (let step = 0; step < stepsPerHistory; step += 1) {
-      const { name: partition, id, tables } = random() < 0.8 ? focus(partitionsOf(host)) : pick(...partitionsOf(host))
-      const [name, service, caller] = [pick('acme', ...names), pick('api', ...services), pick(...callers, '*', '*')]
+      const isPlanned = planned.length > 0
+      if (!isPlanned) subject = [pick('acme', ...names), pick('api', ...services), pick(...callers, '*', '*')]
+      const { name: partition, id, tables } = isPlanned || random() < 0.8 ? focus(partitionsOf(host)) : pick(...partitionsOf(host))
+      const [name, service, caller] = subject as [string, string, string]
       const ask = (method: string, path: string, body?: object) => send(method, `${path}?partition=${partition}`, body)
       const write = (Kind: string, Name: string, fields: object) => ask('PUT', 'config', { Kind, Name, ...fields })
       const removed = () => eventually(() => tables.peering(name).value?.state !== 'DELETING')
@@ -152,7 +163,7 @@ async function simulate(seed: number, endpoints: string[] | undefined, counts: R
       const lift = (kind: string) => {
         for (const each of ended) if (each.startsWith(`${id} ${lastHolders.get(`${id} ${name}`)} ${kind} ${service} `)) ended.delete(each)
       }
-      const backup = pick(...backups)
+      const backup = isPlanned ? backups.at(-1)! : pick(...backups)
       const restore = (query: string) => (
         trace.push(`  backup ${backups.indexOf(backup)}`),
         send('PUT', `snapshot${query}`, backup.archive)
@@ -219,7 +230,11 @@ async function simulate(seed: number, endpoints: string[] | undefined, counts: R
           ended = new Set(backup.ended)
         },
       }
-      const action = opening[step] ?? pick(...Object.keys(actions), ...frequent)
+      const action = opening[step] ?? planned.shift() ?? pick(...Object.keys(actions), ...frequent)
+      if (!isPlanned && step >= opening.length && random() < 0.12)
+        planned = pick(stories[0]!, ...stories)
+          .split(' ')
+          .map(each => pick(...each.split('|')))
       trace.push(`${step} ${action}${action === 'save' ? ` ${backups.length}` : ''}`)
       await actions[action]!()
 

@@ -77,15 +77,16 @@ await t.test('isthmus up --dns', { skip, timeout: 600_000 }, async t => {
 
   await t.test('an imported host has a service for each port', async t => {
     const file = join(temporaryDirectory('files'), 'imports.yaml')
-    const apply = (web: string, db: string) => {
-      writeFileSync(file, `imports: [{ service: web@acme, host: [${web}] }, { service: db@acme, host: [${db}] }]`)
+    const apply = (web: string | undefined, db: string) => {
+      const imports = Object.entries({ web, db }).map(([name, host]) => ({ service: `${name}@acme`, host }))
+      writeFileSync(file, JSON.stringify({ imports }))
       return vendor.run(`apply ${file}`)
     }
-    await apply('', 'git.acme.example')
+    t.match(await apply(undefined, 'git.acme.example'), { code: 0 })
     await t.resolves(answers('http://git.acme.example:81', 'acme'), 'a host without ports leads to its service at every port')
     const staysInMesh = { code: 0, stdout: /^(?!.*outside the mesh)/s, stderr: /^(?!.*outside the mesh)/s }
-    t.match(await apply('"git.acme.example:81"', '"git.acme.example:23"'), staysInMesh, 'a file gives it ports')
-    t.match(await apply('"git.acme.example:80"', '"git.acme.example:22"'), staysInMesh, 'and changes them')
+    t.match(await apply('git.acme.example:81', 'git.acme.example:23'), staysInMesh, 'a file gives it ports')
+    t.match(await apply('git.acme.example:80', 'git.acme.example:22'), staysInMesh, 'and changes them')
     await t.resolves(until('any other port is refused', async () => (await curl('http://git.acme.example:81')) === ' 000'))
     for (const port of [80, 22]) await t.resolves(answers(`http://git.acme.example:${port}`, 'acme'), `port ${port} is served`)
     const own = await curl('http://git.acme.example', '-d', '', '-H', 'Origin: http://git.acme.example')

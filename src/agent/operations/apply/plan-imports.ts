@@ -38,7 +38,7 @@ export function planImports(draft: Draft): void {
     const { target, file } = item
     const edit = { remove: { callers: [], hosts: former.filter(leavesLast) } }
     if (edit.remove.hosts.length > 0)
-      draft.add(`The withdrawal of a port of ${target}`, file, { kind: 'unimport', target, isListed: true, edit })
+      draft.add(`The withdrawal of a port of ${target}`, file, { kind: 'unimport', target, isListed: true, isLast: true, edit })
   }
 }
 

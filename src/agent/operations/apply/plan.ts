@@ -21,6 +21,8 @@ export interface Plan {
   warnings: string[]
 }
 
+const rankOf = (step: Step) => (step.kind === 'unimport' && step.isLast ? 2 : isWithdrawal(step) ? 0 : 1)
+
 export function plan(situation: Situation): Plan {
   const draft = new Draft(situation)
   carryOver(draft)
@@ -32,7 +34,7 @@ export function plan(situation: Situation): Plan {
   return {
     applied,
     events,
-    steps: [...steps.filter(isWithdrawal), ...steps.filter(each => !isWithdrawal(each))],
+    steps: steps.toSorted((a, b) => rankOf(a) - rankOf(b)),
     warnings: [...draft.warnings, ...warningsOf(draft)],
   }
 }

@@ -25,7 +25,8 @@ export type Action =
   | { kind: 'import'; item: ImportItem; callers: string[] }
   /** The operation on a port only adds origins, so this removes all before it. */
   | { kind: 'clear-origins'; item: ImportItem }
-  | { kind: 'unimport'; target: string; isListed: boolean; edit: Omit<ImportEdit, 'target'> }
+  /** With `isLast`, it runs after the steps that open access. */
+  | { kind: 'unimport'; target: string; isListed: boolean; isLast?: true; edit: Omit<ImportEdit, 'target'> }
   | { kind: 'close-port'; target: string; isListed: boolean }
 
 export interface ShareAction {

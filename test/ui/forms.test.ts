@@ -524,14 +524,20 @@ t.test('the forms for partners and config entries', { skip }, async t => {
   })
 
   await t.test('a conflict after the preview shows the other change, and the form can still save', async t => {
-    await page.goto(atEast('service?name=api'))
-    await press(page, 'Split traffic')
+    await split(60)
+    await openForm(page, { url: atEast('service?name=api'), open: ['Split traffic'] })
+    await fill(page, { Service: 'mine' })
     await attempt(page)
     await split(60, { owner: 'other' })
     t.match(await attempt(page), changed)
     await seen(dialogOf(page), 'The other change')
     t.match(await attempt(page), /Check the new preview/)
-    t.equal(await attempt(page), '', 'the third click saves')
+    await split(50, { owner: 'other' })
+    t.match(await attempt(page), /Splits was also changed/, 'a change of the same list needs a choice')
+    await press(dialogOf(page), 'Replace theirs')
+    await dialogOf(page).getByRole('button', { name: 'Replace theirs' }).waitFor({ state: 'detached' })
+    t.equal(await attempt(page), '', 'the new preview can be saved')
+    t.match(JSON.stringify(await read(east, '/v1/config/service-splitter/api')()), /^(?=.*other).*mine/, 'with the other Meta')
   })
 
   await t.test('a preview says that a failover target is not imported', async t => {

@@ -123,7 +123,8 @@ await t.test('two hosts', { skip: needsLinux('further loopback addresses') }, as
     t.ok(await isCopyOut(), 'the copy does not stand in for it')
 
     await vendor.must(`snapshot restore --with-deleted ${backups}/before.snap`)
-    t.match(await vendor.must('status'), 'acme: ended', 'a restore does not bring its peering back')
-    t.ok(await isCopyOut())
+    t.ok(await isCopyOut(), 'a restore does not bring its peering back')
+    await acme.up()
+    await t.resolves(working(), 'and keeps that of the real host')
   })
 })

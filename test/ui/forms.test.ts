@@ -5,7 +5,7 @@ import t, { type Test } from 'tap'
 import { freePorts } from '../support/free-ports.ts'
 import { issue } from '../support/partner-pki.ts'
 import { until } from '../support/processes.ts'
-import { commitButton, dialogOf, field, newProfile, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
+import { commitButton, dialogOf, field, follow, newProfile, press, save, seen, skip, startBrowser, uiUrl } from './browser.ts'
 import { startMeshScene } from './mesh-scene.ts'
 import { rootToken, startShop } from './shop-scene.ts'
 
@@ -506,6 +506,12 @@ t.test('the forms for partners and config entries', { skip }, async t => {
     },
   ]
   for (const each of overlaps) await t.test(`two edits of ${each.name}`, t => runOverlap(t, page, each))
+
+  await t.test('the report of an enforced change stays on its page', async t => {
+    await seen(page, 'The change is saved.')
+    await follow(page, 'Services')
+    await t.resolves(page.getByText('The change is saved.').waitFor({ state: 'detached' }))
+  })
 
   await t.test("an edit of a group's share says that it leaves the group, and a double click saves nothing", async t => {
     await exportTo({ SamenessGroup: 'regions' })

@@ -6,7 +6,7 @@ import type { Op, Store, Txn, TxnResult } from '../../../../../src/agent/state/s
 import { storeLimits } from '../../../../../src/agent/state/store/store.ts'
 
 /** All keys that a peer may fill contain its name; a prefix must not end before the name. */
-const underPeer = /^(?:imported|imported-data|virtual-ip)\/([^/]+)\/|^(?:trust-bundle|peering|peer-keys|former-peer)\/([^/]+)$/
+const underPeer = /^(?:imported|imported-data|virtual-ip|departure)\/([^/]+)\/|^(?:trust-bundle|peering|peer-keys|former-peer)\/([^/]+)$/
 const ofPeerings = /^(?:peering-secret|virtual-address)\/|^(?:upkeep\/server|imported-freshness)$/
 
 export function guardedStore(store: Store, peers: ReadonlySet<string>, violate: (what: string) => void): Store {

@@ -12,12 +12,16 @@ const namesByStandIn = new Map<string, { name: UpstreamName; isService: boolean 
  * itself, even if the name lists ports.
  */
 export function standInFor(name: UpstreamName, { isService = false } = {}): string {
-  return standIns.getOrInsertComputed(`${isService} ${hostOf(name)}`, () => {
+  // The hook in child processes includes this file, and runs on Node versions without `getOrInsertComputed`.
+  const key = `${isService} ${hostOf(name)}`
+  let address = standIns.get(key)
+  if (address === undefined) {
     const number = standIns.size + 1
-    const address = `${standInPrefix}${(number >> 16) & 255}.${(number >> 8) & 255}.${number & 255}`
+    address = `${standInPrefix}${(number >> 16) & 255}.${(number >> 8) & 255}.${number & 255}`
+    standIns.set(key, address)
     namesByStandIn.set(address, { name, isService })
-    return address
-  })
+  }
+  return address
 }
 
 export function nameOfStandIn(address: string): UpstreamName | undefined {

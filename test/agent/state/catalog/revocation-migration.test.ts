@@ -54,6 +54,13 @@ t.test('names with ports are refused beside older servers', async t => {
     ImportedServices.parse({ kind: 'imported-services', name: 'east', services: [{ name: 'git', hosts: ['git.example:22'] }] }),
   ])
     await t.rejects(configEntries.write(entry), /need every server upgraded/, entry.kind)
+  const imports = ImportedServices.parse({
+    kind: 'imported-services',
+    name: 'east',
+    services: [{ name: 'git', hosts: ['git.example:22'] }],
+  })
+  const ofCommand = configEntries.items.changeShares(() => ({ entries: [imports as any], lifts: [] }))
+  await t.rejects(ofCommand, /need every server upgraded/, 'also in a command that may lift a revocation')
 })
 
 t.test('a mark closes no call that the entries allow', async t => {

@@ -39,16 +39,12 @@ export class OlderServers {
   }
 
   /** Throws if the older servers would not enforce the result of these changes. */
-  demandEnforced(changes: readonly Change[]): void {
+  demandEnforced(changes: readonly Change[], revocations = this.revocations): void {
     if (changes.some(each => each.entry && hasPorts(each.entry)))
       throw new MeshError(
         'conflict',
         'Nothing was changed: names with ports need every server upgraded from release 0.6.0. Upgrade them first.',
       )
-    this.#refuseReopening(changes)
-  }
-
-  #refuseReopening(changes: readonly Change[], revocations = this.revocations): void {
     const [call] = [...this.#forgotten(changes, revocations), ...this.#reopened(changes, revocations)]
     if (!call) return
     throw new MeshError(
@@ -80,7 +76,7 @@ export class OlderServers {
     }
     deny(added.filter(each => each.isOverriding))
     deny([...this.#reopened([...all.values()], next)].filter(each => each.kind === 'share'))
-    this.#refuseReopening([...all.values()], next)
+    this.demandEnforced([...all.values()], next)
     const open = [
       ...added.flatMap(({ kind, except = [] }) => except.map(each => ({ ...each, kind }))),
       ...[...lifts, ...this.revocations.all].filter(each => this.revocations.closing(each) && !next.closing(each)),

@@ -10,7 +10,7 @@ import { generationIn } from '../catalog/generation.ts'
 import { keys } from '../catalog/keys.ts'
 import { parseRecord } from '../store/large-records.ts'
 import type { Op } from '../store/store.ts'
-import { type Credentials, credentialsIn, type Records } from './credentials.ts'
+import { type Credentials, credentialsIn, recordAt, type Records } from './credentials.ts'
 
 /** The contents of a store or a backup, as of an index. */
 export interface State {
@@ -32,10 +32,7 @@ const maxCredentials = 25_000
 const generationOf = ({ records }: State) => generationIn(records.get(keys.generation()))
 
 export function isSameCluster(a: Records, b: Records): boolean {
-  const idIn = (records: Records) => {
-    const record = records.get(keys.caConfiguration())
-    return record && (parseRecord(record.value) as { clusterId?: string }).clusterId
-  }
+  const idIn = (records: Records) => recordAt<{ clusterId?: string }>(records, keys.caConfiguration())?.clusterId
   return idIn(a) === idIn(b)
 }
 

@@ -22,9 +22,10 @@ import { existenceKey, keyInPartition, placeOf, storedKey } from '../store/parti
 import type { StoreLayer } from '../store/store-layer.ts'
 import type { Entry, Watch } from '../store/store.ts'
 import type { Rollback } from './backup-status.ts'
+import { isToken } from './restore-notes.ts'
 
 interface Options {
-  /** Its `engine` also lists the tokens that cannot be decrypted. */
+  /** The watch reads `store.engine`, because the store itself omits the tokens that it cannot decrypt. */
   store: StoreLayer
   dataDir: string
   server: string
@@ -44,7 +45,6 @@ const retryMs = 1000
 /** Keeps a report within the size of a transaction. */
 const maxListed = 500
 
-const isToken = (key: string) => keyInPartition(key).startsWith(keys.aclToken(''))
 const isRemembered = (key: string) => isToken(key) || key === keys.caConfiguration() || keyInPartition(key).startsWith(keys.history(''))
 const partitionOf = (key: string) => placeOf(key)?.partition ?? defaultPartition
 
